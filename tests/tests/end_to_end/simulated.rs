@@ -122,7 +122,7 @@ fn skip(runtime: &Runtime, time: Duration) {
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS overrides .cargo/config.toml")]
 fn a_seed_gives_the_same_history_twice() -> Result<()> {
     let history = |seed| {
-        let outcome = run_test("campaign::users_are_served_under_random_faults", seed)?;
+        let outcome = run_test("campaign::loose_overlapping_faults_are_safe_and_heal", seed)?;
         ensure!(outcome.history.contains("packets: "), "{}", outcome.stderr);
         Ok(outcome.history)
     };

@@ -3,13 +3,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::plan::{Setup, StaleFile};
+use super::record::Bot;
 
 pub(super) const DOMAIN: &str = "irc.chat.example";
 pub(super) const SERVED_HOST: &str = "router.example";
 pub(super) const SECRET: &str = "the gateway's secret";
 /// All machines share one address, and differ by port.
 pub(super) const HOST_NAME: &str = "machines.test";
-/// The secret of [`Port::Shared`].
+/// The secret of [`Port::Shared`], and of the bots.
 pub(super) const SHARED_SECRET: &str = "another team's secret";
 
 #[derive(Clone, Copy)]
@@ -22,6 +23,7 @@ pub(super) enum Port {
     /// A listener with a secret of its own.
     Shared = 8890,
     Connector = 5350,
+    BotConnector = 5360,
     Server = 5347,
 }
 
@@ -29,6 +31,25 @@ impl Port {
     /// The address on the node or copy with this index.
     pub(super) fn of(self, index: usize) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self as u16 + index as u16).into()
+    }
+}
+
+impl Bot {
+    pub(super) fn domain(self) -> String {
+        match self {
+            Self::Direct(node) => format!("direct{node}.example"),
+            Self::Relayed(node) => format!("relayed{node}.example"),
+            Self::Pooled(_) => "pool.example".to_owned(),
+        }
+    }
+
+    /// The index of its connector, which is that of the connector's first node.
+    pub(super) fn connector(self, setup: &Setup) -> Option<usize> {
+        match self {
+            Self::Direct(_) => None,
+            Self::Relayed(node) => Some(node),
+            Self::Pooled(index) => Some((setup.first_nodes[1] + index) % setup.nodes),
+        }
     }
 }
 
@@ -75,8 +96,18 @@ pub(super) fn node_file(
         listener(Port::Components),
         listener(Port::Shared),
         format!("password = {SHARED_SECRET:?}"),
-        "[[component]]\ndomain = \"unused.example\"\npassword = \"a third secret\"".to_owned(),
     ]);
+    for bot in setup.bots() {
+        let keys = match bot {
+            Bot::Pooled(0) => "balance = \"sender\"\ncopies = 2",
+            Bot::Direct(_) | Bot::Relayed(_) if setup.declares_bots => "",
+            _ => continue,
+        };
+        let domain = bot.domain();
+        sections.push(format!(
+            "[[component]]\ndomain = {domain:?}\npassword = {SHARED_SECRET:?}\n{keys}"
+        ));
+    }
     let (secrets, server) = match stale {
         Some(StaleFile::NoTable) => return sections.join("\n"),
         Some(StaleFile::OldSecret) => (&["an old secret"][..], Port::Server.of(0)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::process::ExitStatus;
 use std::sync::Arc;
 
@@ -11,10 +12,11 @@ use rustix::process::Signal;
 use switchyard_tests::simulation::{self, Disk, Process};
 use tempfile::TempDir;
 
-use super::config::{self, DOMAIN, Port, SECRET};
-use super::models::{self, gateway, server};
-use super::plan::{Plan, StaleFile};
-use super::record::{Event, Exit, Fault, Host, Record, RunId};
+use super::config::{self, DOMAIN, Port, SECRET, SHARED_SECRET};
+use super::models::{self, bots, gateway, users};
+use super::observer;
+use super::plan::{Plan, Setup, StaleFile};
+use super::record::{Event, Fault, Host, Party, Record};
 
 pub(super) struct Deployment {
     plan: Plan,
@@ -25,7 +27,10 @@ pub(super) struct Deployment {
     starts: BTreeMap<Host, usize>,
     /// The latest command of each connector.
     commands: Arc<Mutex<BTreeMap<Host, Process>>>,
+    bot_connectors: Vec<Process>,
     faults: Vec<(Host, Fault)>,
+    /// The commands that drain or undrain a node.
+    drains: BTreeMap<Host, Process>,
     /// How much of its log has been read, by process.
     log_positions: BTreeMap<u32, usize>,
 }
@@ -42,28 +47,23 @@ impl Deployment {
             services: BTreeMap::new(),
             starts: BTreeMap::new(),
             commands: Arc::default(),
+            bot_connectors: Vec::new(),
             faults: Vec::new(),
+            drains: BTreeMap::new(),
             log_positions: BTreeMap::new(),
         };
         fs::write(deployment.path("secret"), SECRET)?;
+        fs::write(deployment.path("shared-secret"), SHARED_SECRET)?;
         for node in 0..plan.setup.nodes {
-            deployment.write_file(node, plan.setup.stale.map(|(_, file)| file), &[SECRET])?;
+            let stale = plan.setup.stale.map(|(_, file)| file);
+            deployment.write_file(&plan.setup, node, stale, &[SECRET])?;
         }
         for copy in 0..plan.setup.copies {
-            let (commands, record, settings) = (
-                Arc::clone(&deployment.commands),
-                record.clone(),
-                plan.gateway,
-            );
-            // Half of the gateways report a crash in their exit status.
-            let crash_status = (plan.traffic.seed % 2) as u8;
+            let commands = Arc::clone(&deployment.commands);
+            let (plan, record) = (plan.clone(), record.clone());
             simulation::install(&format!("gateway{copy}"), move |_| {
                 commands.lock().insert(Host::Copy(copy), Process::current());
-                let status = models::main(gateway::run(settings, copy, None, record.clone()));
-                let crash = Event::Ended(RunId(Process::current().id()), Exit::Poisoned);
-                record
-                    .latest(|event| (*event == crash).then_some(crash_status))
-                    .unwrap_or(status)
+                models::main(gateway::run(plan.clone(), copy, None, record.clone()))
             });
         }
         Ok(deployment)
@@ -73,20 +73,36 @@ impl Deployment {
         self.dir.path().join(name).display().to_string()
     }
 
-    fn write_file(&self, node: usize, stale: Option<StaleFile>, secrets: &[&str]) -> Result<()> {
-        let text = config::node_file(&self.plan.setup, node, stale, secrets);
+    fn write_file(
+        &self,
+        setup: &Setup,
+        node: usize,
+        stale: Option<StaleFile>,
+        secrets: &[&str],
+    ) -> Result<()> {
+        let text = config::node_file(setup, node, stale, secrets);
         Ok(fs::write(self.path(&format!("node{node}.toml")), text)?)
     }
 
-    /// Gives the gateway these secrets on all nodes but the stale one.
-    pub(super) fn reload(&self, secrets: &[&str]) -> Result<()> {
-        let setup = self.plan.setup;
-        self.record.add(Event::Reloaded);
+    /// Gives all nodes but the stale one of `setup` its file, with these secrets for the gateway.
+    pub(super) fn reload(&self, setup: &Setup, secrets: &[&str]) -> Result<()> {
         for node in (0..setup.nodes).filter(|node| setup.stale_file(*node).is_none()) {
-            self.write_file(node, None, secrets)?;
+            self.write_file(setup, node, None, secrets)?;
             self.signal(Host::Node(node), Signal::HUP);
         }
         Ok(())
+    }
+
+    /// The arguments of a connector that tries the node `first` before the others.
+    fn connect(&self, listen: SocketAddr, secret: &str, port: Port, first: usize) -> Vec<String> {
+        let nodes = self.plan.setup.nodes;
+        let options = [
+            "connect".to_owned(),
+            format!("--listen={listen}"),
+            format!("--password-file={}", self.path(secret)),
+        ];
+        let nodes = (0..nodes).map(|index| format!("--node={}", port.of((first + index) % nodes)));
+        options.into_iter().chain(nodes).collect()
     }
 
     pub(super) fn start(&mut self, host: Host) {
@@ -97,55 +113,75 @@ impl Deployment {
             .or_default();
         let (plan, record, setup) = (self.plan.clone(), self.record.clone(), self.plan.setup);
         let (machine, name) = (host.machine(), host.name());
-        let nth_node = |copy: usize, index| (setup.first_nodes[copy] + index) % setup.nodes;
-        let process =
-            match host {
-                Host::Server => machine.spawn(&name, move || {
-                    models::main(server::run(plan, starts, record))
-                }),
-                Host::Node(_) => machine.switchyard(
-                    &name,
-                    ["serve", "--config", &self.path(&format!("{name}.toml"))],
-                ),
-                Host::Copy(copy) if setup.has_connectors => {
-                    let mut arguments = vec![
-                        "connect".to_owned(),
-                        format!("--domain={DOMAIN}"),
-                        format!("--listen={}", Port::Connector.of(copy)),
-                        format!("--password-file={}", self.path("secret")),
-                    ];
-                    arguments.extend((0..setup.nodes).map(|index| {
-                        format!("--node={}", Port::Components.of(nth_node(copy, index)))
-                    }));
-                    arguments.extend(["--".to_owned(), format!("gateway{copy}")]);
-                    machine.switchyard(&name, arguments)
+        let process = match host {
+            Host::Server => machine.spawn(&name, move || {
+                models::main(users::run(plan, starts, record))
+            }),
+            Host::Node(_) => machine.switchyard(
+                &name,
+                ["serve", "--config", &self.path(&format!("{name}.toml"))],
+            ),
+            Host::Copy(copy) if setup.has_connectors => {
+                let (listen, first) = (Port::Connector.of(copy), setup.first_nodes[copy]);
+                let mut arguments = self.connect(listen, "secret", Port::Components, first);
+                let command = format!("gateway{copy}");
+                arguments.extend([format!("--domain={DOMAIN}"), "--".to_owned(), command]);
+                machine.switchyard(&name, arguments)
+            }
+            Host::Copy(copy) => {
+                let node = Some((setup.first_nodes[copy] + starts) % setup.nodes);
+                machine.spawn(&name, move || {
+                    models::main(gateway::run(plan, copy, node, record))
+                })
+            }
+            Host::Bots => {
+                for node in 0..setup.nodes {
+                    let listen = Port::BotConnector.of(node);
+                    let arguments = self.connect(listen, "shared-secret", Port::Shared, node);
+                    let connector = machine.switchyard(&format!("connector{node}"), arguments);
+                    self.bot_connectors.push(connector);
                 }
-                Host::Copy(copy) => {
-                    let node = Some(nth_node(copy, starts));
-                    machine.spawn(&name, move || {
-                        models::main(gateway::run(plan.gateway, copy, node, record))
-                    })
-                }
-            };
+                machine.spawn(&name, move || models::main(bots::run(plan, record)))
+            }
+        };
         self.services.insert(host, process);
+    }
+
+    /// The logins that a connector has logged since the last call, each with its node.
+    fn new_logins(&mut self, connector: &Process, port: Port) -> Vec<(String, usize)> {
+        const LOGINS: [&str; 3] = [
+            "Instance registered",
+            "Component connected",
+            "Component resumed",
+        ];
+        let log = connector.stderr();
+        let position = self.log_positions.insert(connector.id(), log.len());
+        let lines = log[position.unwrap_or(0)..].lines();
+        let logins = lines.filter(|line| LOGINS.iter().any(|it| line.contains(it)));
+        let with_node = |line: &str| {
+            let is_named = |node: &usize| line.contains(&port.of(*node).to_string());
+            let node = (0..self.plan.setup.nodes).find(is_named);
+            (line.to_owned(), node.expect("the line names a node"))
+        };
+        logins.map(with_node).collect()
     }
 
     /// Records the nodes that the connectors have moved to.
     fn follow_connectors(&mut self) {
-        for (host, process) in &self.services {
-            let Host::Copy(copy) = *host else { continue };
-            let log = process.stderr();
-            let position = self.log_positions.insert(process.id(), log.len());
-            let logins = log[position.unwrap_or(0)..].lines().filter(|line| {
-                line.contains("Instance registered") || line.contains("Component resumed")
-            });
-            for line in logins {
-                let is_named =
-                    |node: &usize| line.contains(&Port::Components.of(*node).to_string());
-                let node = (0..self.plan.setup.nodes)
-                    .find(is_named)
-                    .expect("the line names a node");
-                self.record.add(Event::Attached { copy, node });
+        let setup = self.plan.setup;
+        for (host, process) in self.services.clone() {
+            let Host::Copy(copy) = host else { continue };
+            for (_, node) in self.new_logins(&process, Port::Components) {
+                self.record.add(Event::CopyAttached(copy, node));
+            }
+        }
+        for (index, process) in self.bot_connectors.clone().iter().enumerate() {
+            for (line, node) in self.new_logins(process, Port::Shared) {
+                for bot in setup.bots() {
+                    if bot.connector(&setup) == Some(index) && line.contains(&bot.domain()) {
+                        self.record.add(Event::Attached(Party::Bot(bot), node));
+                    }
+                }
             }
         }
     }
@@ -160,17 +196,14 @@ impl Deployment {
             let is_down = self.has(host, &[Fault::Killed, Fault::Stopped, Fault::PoweredOff]);
             let is_gateway = matches!(host, Host::Copy(_)) && !self.plan.setup.has_connectors;
             // A node that is told to stop may already be shutting down after an error.
-            let has_failed = |status: ExitStatus| host.is_node() && status.code() == Some(1);
-            let ended = self.services.remove(&host);
-            if ended.is_some() && self.has(host, &[Fault::Stopped]) {
-                self.record.add(Event::HasStopped(host));
-            }
-            if let Some(process) = ended
+            let is_node = matches!(host, Host::Node(_));
+            let has_failed = |status: ExitStatus| is_node && status.code() == Some(1);
+            if let Some(process) = self.services.remove(&host)
                 && (!is_down && !is_gateway || process.status().is_some_and(has_failed))
             {
                 self.record.add(Event::Exited(host));
             }
-            if !is_down && !self.has(host, &[Fault::FullDisk]) {
+            if !is_down && !self.has(host, &[Fault::FullDisk, Fault::Suspended]) {
                 self.start(host);
             }
         }
@@ -204,7 +237,7 @@ impl Deployment {
         };
         let responds = |host| {
             self.is_running(host)
-                && !self.has(host, &[Fault::Frozen, Fault::Stopped])
+                && !self.has(host, &[Fault::Frozen, Fault::Suspended, Fault::Stopped])
                 && !is_starting(host)
         };
         (0..self.plan.setup.nodes)
@@ -236,6 +269,13 @@ impl Deployment {
         self.record.add(Event::Healed(host, Fault::Killed));
     }
 
+    fn drain(&mut self, host: Host, verb: &str) {
+        if let Host::Node(node) = host {
+            let command = observer::command(node, &["cluster", verb, &host.name()]);
+            self.drains.insert(host, command);
+        }
+    }
+
     pub(super) fn inject(&mut self, host: Host, fault: Fault) {
         self.record.add(Event::Fault(host, fault));
         self.faults.push((host, fault));
@@ -243,7 +283,9 @@ impl Deployment {
         match fault {
             Fault::Killed => self.signal(host, Signal::KILL),
             Fault::Stopped => self.signal(host, Signal::TERM),
+            Fault::Drained => self.drain(host, "drain"),
             Fault::PoweredOff => machine.power_off(),
+            Fault::Suspended => machine.freeze(),
             Fault::Frozen => self.signal_program(host, Signal::STOP),
             Fault::CutFrom(peer) => simulation::network().cut(machine.id(), peer.machine().id()),
             Fault::StalledDisk => machine.set_disk(Disk::Stalled),
@@ -251,13 +293,16 @@ impl Deployment {
         }
     }
 
-    /// Returns false if the host has yet to finish stopping.
+    /// Returns false if the host has yet to finish stopping or draining.
     pub(super) fn heal(&mut self, host: Host, fault: Fault) -> bool {
         let machine = host.machine();
         match fault {
             Fault::Killed | Fault::Stopped if self.services.contains_key(&host) => return false,
             Fault::Killed | Fault::Stopped => {}
+            Fault::Drained if self.drains[&host].status().is_none() => return false,
+            Fault::Drained => self.drain(host, "undrain"),
             Fault::PoweredOff => machine.power_on(),
+            Fault::Suspended => machine.thaw(),
             Fault::Frozen => self.signal_program(host, Signal::CONT),
             Fault::CutFrom(peer) => simulation::network().heal(machine.id(), peer.machine().id()),
             Fault::StalledDisk | Fault::FullDisk => machine.set_disk(Disk::Working),

@@ -1,5 +1,6 @@
 //! Carries out a plan.
 
+use std::mem;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -11,33 +12,34 @@ use super::deployment::Deployment;
 use super::models::{self, other_team};
 use super::observer::{self, Counters, StatusPoller};
 use super::plan::{
-    Action, Packets, Peers, Plan, SECOND, SERVICE_LIMIT, START_TIME, StaleFile, Step,
-    TRAFFIC_START, Target,
+    Action, Packets, Peers, Plan, SECOND, Setup, StaleFile, Step, TRAFFIC_START, Target,
 };
 use super::poor_network;
-use super::record::{Entry, Event, Fault, Host, Place, Record};
+use super::record::{Event, Fault, History, Host, Party, Record};
 
-const TICK: Duration = Duration::from_millis(200);
+const TICK: Duration = Duration::from_millis(100);
 const IDLE_TIME: Duration = Duration::from_secs(4);
-/// The time for the last messages to have their outcome.
-const DRAIN_TIME: Duration = Duration::from_secs(8);
+/// The time for the last stanzas to have their outcome, and for that to be acknowledged.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 struct Driver<'a> {
     plan: &'a Plan,
     record: Record,
     deployment: Deployment,
     status: StatusPoller,
-    /// When each temporary fault ends.
+    /// When each fault ends.
     repairs: Vec<(Duration, Host, Fault)>,
     /// The nodes that a rolling restart has yet to stop, and the one that it waits for.
     to_restart: Vec<usize>,
     restarting: Option<usize>,
+    /// What the nodes' files say now.
+    files: Setup,
     is_rotating: bool,
-    /// By then the users must be served, and the last messages can have their outcome.
-    end: Duration,
+    /// Just before the latest step.
+    leader: Option<usize>,
 }
 
-pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
+pub(super) fn run(plan: &Plan) -> Result<History> {
     let record = Record::default();
     let mut driver = Driver {
         plan,
@@ -47,33 +49,37 @@ pub(super) fn run(plan: &Plan) -> Result<Vec<Entry>> {
         repairs: Vec::new(),
         to_restart: Vec::new(),
         restarting: None,
+        files: plan.setup,
         is_rotating: false,
-        end: plan.traffic.end,
+        leader: None,
     };
     poor_network::publish_names(&plan.setup)?;
     driver.deploy()?;
     poor_network::begin(&plan.setup);
     for step in &plan.steps {
-        driver.run_until(step.at);
+        // Asking takes time, so it must not delay the step.
+        driver.run_until(step.at - TICK)?;
+        driver.leader = observer::leader(&driver.deployment.responsive_nodes());
+        driver.run_until(step.at)?;
         driver.take(step)?;
     }
-    while elapsed() < driver.end.max(driver.record.busy_until()) + DRAIN_TIME {
-        driver.run_until(elapsed() + SECOND);
+    driver.run_until(plan.healed)?;
+    driver.to_restart.clear();
+    if driver.files.stale.take().is_some() {
+        driver.reload()?;
     }
-    ensure!(
-        driver.repairs.is_empty(),
-        "a process does not stop: {:?}",
-        driver.repairs
-    );
-    let mut idle = driver.measure_idle()?;
-    // A frozen gateway can be replaced this late (contract B6), and a join can move this late (J5).
-    // The run waits for that only once, so that endless moves still fail it.
-    if driver.record.last_move() + DRAIN_TIME > elapsed() {
-        driver.run_until(elapsed() + SERVICE_LIMIT);
-        idle = driver.measure_idle()?;
+    driver.run_until(plan.healthy)?;
+    let repairs = &driver.repairs;
+    ensure!(repairs.is_empty(), "a process does not stop: {repairs:?}");
+    let commands = Vec::from_iter((0..plan.setup.nodes).map(observer::start_status));
+    driver.run_until(plan.traffic_end() + DRAIN_TIME)?;
+    for (node, command) in commands.iter().enumerate() {
+        for row in observer::rows_of(node, command) {
+            driver.record.add(Event::FinalStatus(row));
+        }
     }
-    driver.record.add(idle);
-    Ok(driver.record.entries())
+    driver.measure_idle()?;
+    Ok(driver.record.take())
 }
 
 impl Driver<'_> {
@@ -86,46 +92,60 @@ impl Driver<'_> {
         for host in [Host::Server].into_iter().chain(self.nodes()) {
             self.deployment.start(host);
         }
-        self.run_until(4 * SECOND);
+        self.run_until(4 * SECOND)?;
         if setup.stale.is_some() {
-            self.deployment.reload(&[SECRET])?;
+            self.reload()?;
         }
+        self.deployment.start(Host::Bots);
         // The other team comes first, because a connected gateway would keep it out anyway.
         if let Some((node, StaleFile::NoTable)) = setup.stale {
-            self.run_until(elapsed() + SECOND);
+            self.run_until(elapsed() + SECOND)?;
             let work = other_team::use_gateway_name(node, self.record.clone());
             Machine::current().spawn("other-team", || models::main(work));
         }
         for copy in 0..setup.copies {
-            self.run_until(elapsed() + SECOND);
+            self.run_until(elapsed() + SECOND)?;
             self.deployment.start(Host::Copy(copy));
         }
-        self.run_until(TRAFFIC_START - IDLE_TIME - TICK);
-        let idle = self.measure_idle()?;
-        self.record.add(idle);
+        self.run_until(TRAFFIC_START - IDLE_TIME - TICK)?;
+        self.measure_idle()
+    }
+
+    fn reload(&self) -> Result<()> {
+        let secrets = &[SECRET, "the next secret"][..=usize::from(self.is_rotating)];
+        self.deployment.reload(&self.files, secrets)
+    }
+
+    fn measure_idle(&mut self) -> Result<()> {
+        let nodes = self.deployment.responsive_nodes();
+        let before = Counters::read(&nodes)?;
+        self.run_until(elapsed() + IDLE_TIME)?;
+        let idle = Counters::read(&nodes)?.since(&before);
+        self.record.add(Event::Idle(idle));
         Ok(())
     }
 
-    fn measure_idle(&mut self) -> Result<Event> {
-        let nodes = self.deployment.responsive_nodes();
-        let before = Counters::read(&nodes)?;
-        self.run_until(elapsed() + IDLE_TIME);
-        Ok(Event::Idle(Counters::read(&nodes)?.since(&before)))
-    }
-
-    fn run_until(&mut self, time: Duration) {
+    fn run_until(&mut self, time: Duration) -> Result<()> {
         while elapsed() < time {
             thread::sleep(TICK.min(time - elapsed()));
             self.repairs.retain(|&(due, host, fault)| {
                 due > elapsed() || !self.deployment.heal(host, fault)
             });
             self.deployment.supervise();
-            if (TRAFFIC_START..self.plan.traffic.end).contains(&elapsed()) {
-                self.continue_restart();
-                self.status
-                    .poll(&self.deployment.responsive_nodes(), &self.record);
+            self.continue_restart();
+            let key = match self.plan.step_at(Action::ChangePolicy, elapsed()) {
+                Some(_) => "balance = \"sender\"",
+                None => self.plan.setup.key,
+            };
+            if mem::replace(&mut self.files.key, key) != key {
+                self.reload()?;
+            }
+            if self.plan.row.is_some() && (TRAFFIC_START..self.plan.healthy).contains(&elapsed()) {
+                let nodes = self.deployment.responsive_nodes();
+                self.status.poll(&nodes, &self.record);
             }
         }
+        Ok(())
     }
 
     /// Stops the next node of a rolling restart once the previous one is ready.
@@ -135,14 +155,14 @@ impl Driver<'_> {
         });
         if self.restarting.is_none()
             && let Some(node) = self.to_restart.pop()
-            && self.inject(Host::Node(node), Fault::Stopped, Some(Duration::ZERO))
+            && self.inject(Host::Node(node), Fault::Stopped, Duration::ZERO)
         {
             self.restarting = Some(node);
         }
     }
 
     /// A machine has one fault at a time, apart from those of its network.
-    fn inject(&mut self, host: Host, fault: Fault, lasts: Option<Duration>) -> bool {
+    fn inject(&mut self, host: Host, fault: Fault, lasts: Duration) -> bool {
         let is_taken = match fault {
             Fault::CutFrom(_) => self.deployment.has(host, &[fault]),
             _ => self.deployment.is_faulty(host),
@@ -152,16 +172,21 @@ impl Driver<'_> {
             return false;
         }
         self.deployment.inject(host, fault);
-        self.repairs
-            .extend(lasts.map(|time| (elapsed() + time, host, fault)));
+        self.repairs.push((elapsed() + lasts, host, fault));
         true
     }
 
     fn take(&mut self, step: &Step) -> Result<()> {
         let hosts = self.resolve(step.target);
+        self.record.add(Event::Step {
+            hosts: hosts.clone(),
+            leader: self.leader,
+        });
         let fault = match step.action {
             Action::Kill => Fault::Killed,
             Action::Stop => Fault::Stopped,
+            Action::Drain => Fault::Drained,
+            Action::Suspend => Fault::Suspended,
             Action::PowerLoss => Fault::PoweredOff,
             Action::Freeze => Fault::Frozen,
             Action::StallDisk => Fault::StalledDisk,
@@ -176,14 +201,12 @@ impl Driver<'_> {
                 self.partition(hosts[0], peers, packets, step.lasts);
                 return Ok(());
             }
-            Action::Reload => {
+            Action::RotateSecret => {
                 self.is_rotating = !self.is_rotating;
-                return self.deployment.reload(if self.is_rotating {
-                    &[SECRET, "the next secret"]
-                } else {
-                    &[SECRET]
-                });
+                return self.reload();
             }
+            // These take effect elsewhere, by the plan.
+            Action::MissReload | Action::ChangePolicy | Action::StallReceiver(_) => return Ok(()),
             Action::RollingRestart => {
                 self.to_restart = (0..self.plan.setup.nodes).collect();
                 return Ok(());
@@ -191,11 +214,6 @@ impl Driver<'_> {
         };
         for host in hosts {
             self.inject(host, fault, step.lasts);
-        }
-        if (fault, step.target, step.lasts) == (Fault::Frozen, Target::ActiveCopy, None)
-            && self.is_gateway_starting()
-        {
-            self.end = self.end.max(elapsed() + START_TIME + SERVICE_LIMIT);
         }
         // An idle node does not notice the state of its disk.
         if matches!(fault, Fault::StalledDisk | Fault::FullDisk)
@@ -206,14 +224,20 @@ impl Driver<'_> {
         Ok(())
     }
 
-    fn partition(&mut self, host: Host, peers: Peers, packets: Packets, lasts: Option<Duration>) {
-        let nodes = self.nodes().filter(|node| *node != host);
+    fn partition(&mut self, host: Host, peers: Peers, packets: Packets, lasts: Duration) {
+        // The nodes after `host` come first.
+        let mut nodes = Vec::from_iter(self.nodes().filter(|node| *node != host));
+        nodes.sort_by_key(|node| *node < host);
+        let nodes = nodes.into_iter();
         let copies = (0..self.plan.setup.copies).map(Host::Copy);
         let peers: Vec<Host> = match peers {
             Peers::OneNode => nodes.take(1).collect(),
             Peers::Nodes => nodes.collect(),
             Peers::Server => vec![Host::Server],
-            Peers::Everybody => nodes.chain(copies).chain([Host::Server]).collect(),
+            Peers::Everybody => nodes
+                .chain(copies)
+                .chain([Host::Server, Host::Bots])
+                .collect(),
         };
         for peer in peers {
             if packets != Packets::Incoming {
@@ -226,40 +250,40 @@ impl Driver<'_> {
     }
 
     fn resolve(&self, target: Target) -> Vec<Host> {
-        let with_highest =
-            |metric| observer::node_with_highest(metric, &self.deployment.responsive_nodes());
         let node = match target {
             Target::Server => return vec![Host::Server],
             Target::AllNodes => return self.nodes().collect(),
-            Target::ActiveCopy => return vec![Host::Copy(self.active_copy().unwrap_or(0))],
+            Target::OtherNodes(spared) => {
+                return (self.nodes().filter(|it| *it != Host::Node(spared))).collect();
+            }
+            Target::ActiveCopy => return vec![self.active_copy()],
             Target::Node(node) => Some(node),
-            Target::Leader => with_highest("switchyard_raft_is_leader"),
-            Target::GatewayNode => with_highest("switchyard_component_sent_stanzas_per_second"),
+            Target::Leader => self.leader,
+            Target::GatewayNode => {
+                let active = self.active_copy();
+                self.record.latest(|event| match *event {
+                    Event::CopyAttached(copy, node) if Host::Copy(copy) == active => Some(node),
+                    _ => None,
+                })
+            }
             Target::UplinkNode => self.record.latest(|event| match event {
-                Event::UplinkOpened(uplink) => Some(uplink.node),
+                Event::Attached(Party::Server, node) => Some(*node),
                 _ => None,
             }),
         };
         vec![Host::Node(node.unwrap_or(0))]
     }
 
-    fn is_gateway_starting(&self) -> bool {
-        let is_starting = self.record.latest(|event| match event {
-            Event::Started { .. } => Some(true),
-            Event::Connected { .. } => Some(false),
+    /// The copy that has last admitted a user.
+    fn active_copy(&self) -> Host {
+        let active = self.record.latest(|event| match event {
+            Event::Admitted(_, run) => Some(*run),
             _ => None,
         });
-        is_starting == Some(true)
-    }
-
-    fn active_copy(&self) -> Option<usize> {
-        let active = self.record.latest(|event| match event {
-            Event::Arrived(_, Place::Gateway(run)) => Some(*run),
+        let host = self.record.latest(|event| match event {
+            Event::Started(run, host) if Some(*run) == active => Some(*host),
             _ => None,
-        })?;
-        self.record.latest(|event| match event {
-            Event::Started { run, copy } if *run == active => Some(*copy),
-            _ => None,
-        })
+        });
+        host.unwrap_or(Host::Copy(0))
     }
 }

@@ -1,7 +1,7 @@
-//! Random faults against a whole deployment in simulated time, judged by what its users see.
+//! Faults against a whole deployment in simulated time, judged by what its users and components see.
 //!
 //! A seed gives a [`Plan`]. The driver carries it out on real nodes and connectors, between models
-//! of a server and a gateway. They all write to one record, which is the only input of the checks.
+//! of a server, a gateway and bots. They all write to one record, which is the only input of the checks.
 
 mod checks;
 mod config;
@@ -14,30 +14,30 @@ mod poor_network;
 mod record;
 
 use anyhow::{Context, Result, ensure};
-use switchyard_tests::simulation;
+use switchyard_tests::simulation::{self, seed};
 
 use self::plan::Plan;
 
-/// Runs and checks the plan of the simulation's seed.
-pub(crate) fn run() -> Result<()> {
-    run_plan(&Plan::from_seed(simulation::seed()))
-}
-
-fn run_plan(plan: &Plan) -> Result<()> {
+fn run(plan: &Plan) -> Result<()> {
     simulation::note(plan);
-    let entries = driver::run(plan).with_context(|| plan.to_string())?;
-    let report = checks::check(plan, &entries);
-    println!("seed {}: {report}", simulation::seed());
-    ensure!(report.has_passed(), "{plan}\n{}", report.explain(&entries));
+    let history = driver::run(plan).with_context(|| plan.to_string())?;
+    let report = checks::check(plan, &history)?;
+    println!("seed {}: {}", seed(), report.summary);
+    ensure!(report.has_passed(), "{plan}\n{}", report.explain(&history));
     Ok(())
 }
 
 #[test]
-fn users_are_served_under_random_faults() -> Result<()> {
-    crate::simulated_seeds(4, run)
+fn strict_one_fault_has_the_outcome_of_its_row() -> Result<()> {
+    crate::simulated_seeds(2, || run(&Plan::strict(seed())))
 }
 
 #[test]
-fn poor_networks_serve_users_under_random_faults() -> Result<()> {
-    crate::simulated_seeds(3, || run_plan(&Plan::on_poor_network(simulation::seed())))
+fn loose_overlapping_faults_are_safe_and_heal() -> Result<()> {
+    crate::simulated_seeds(2, || run(&Plan::loose(seed())))
+}
+
+#[test]
+fn poor_networks_with_overlapping_faults_are_safe_and_heal() -> Result<()> {
+    crate::simulated_seeds(1, || run(&Plan::on_poor_network(seed())))
 }

@@ -8,7 +8,7 @@ use switchyard_tests::http;
 use switchyard_tests::simulation::{self, Machine, Process};
 
 use super::config::{DOMAIN, Port};
-use super::record::{Event, Host, Idle, Record};
+use super::record::{Event, Host, Idle, Record, Status};
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(3);
 const QUEUES: [&str; 4] = [
@@ -32,30 +32,51 @@ impl StatusPoller {
             .running
             .extract_if(.., |(_, process)| process.status().is_some())
         {
-            let json: Value = serde_json::from_str(&process.stdout()).unwrap_or_default();
-            let mut rows = json["domains"].as_array().into_iter().flatten();
-            let (state, problem) = match rows.find(|row| row["domain"] == DOMAIN) {
-                Some(row) => (
-                    row["state"].as_str().unwrap_or_default().to_owned(),
-                    row["problems"].to_string(),
-                ),
-                None => (String::new(), process.stderr()),
-            };
-            record.add(Event::Status {
-                node,
-                state,
-                problem,
-            });
+            let mut rows = rows_of(node, &process);
+            rows.retain(|row| row.domain == DOMAIN);
+            rows.into_iter()
+                .for_each(|row| record.add(Event::Status(row)));
         }
         if simulation::elapsed() >= self.due && !nodes.is_empty() {
             self.due = simulation::elapsed() + STATUS_INTERVAL;
             self.count += 1;
             let node = nodes[self.count % nodes.len()];
-            let arguments = ["status", "--json", "--api", &Port::Api.of(node).to_string()];
-            self.running
-                .push((node, Machine::current().switchyard("status", arguments)));
+            self.running.push((node, start_status(node)));
         }
     }
+}
+
+/// Starts `switchyard ARGUMENTS` against `node`.
+pub(super) fn command(node: usize, arguments: &[&str]) -> Process {
+    let api = Port::Api.of(node).to_string();
+    let all = arguments.iter().copied().chain(["--api", &api]);
+    Machine::current().switchyard(arguments[0], all)
+}
+
+pub(super) fn start_status(node: usize) -> Process {
+    command(node, &["status", "--json"])
+}
+
+/// The rows that `status` has printed. One for the gateway is always among them.
+pub(super) fn rows_of(node: usize, status: &Process) -> Vec<Status> {
+    let json: Value = serde_json::from_str(&status.stdout()).unwrap_or_default();
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let row = |row: &Value| Status {
+        node,
+        domain: text(&row["domain"]),
+        state: text(&row["state"]),
+        problems: (row["problems"].as_array().into_iter().flatten().map(text)).collect(),
+    };
+    let mut rows = Vec::from_iter(json["domains"].as_array().into_iter().flatten().map(row));
+    if rows.iter().all(|row| row.domain != DOMAIN) {
+        rows.push(Status {
+            node,
+            domain: DOMAIN.to_owned(),
+            state: String::new(),
+            problems: vec![status.stderr()],
+        });
+    }
+    rows
 }
 
 pub(super) fn is_ready(node: usize) -> bool {
@@ -79,13 +100,9 @@ fn total(page: &str, name: &str) -> f64 {
         .sum()
 }
 
-pub(super) fn node_with_highest(metric: &str, nodes: &[usize]) -> Option<usize> {
-    let values = nodes
-        .iter()
-        .filter_map(|node| Some((*node, total(&scrape(*node).ok()?, metric))));
-    values
-        .max_by(|left, right| left.1.total_cmp(&right.1))
-        .map(|(node, _)| node)
+pub(super) fn leader(nodes: &[usize]) -> Option<usize> {
+    let leads = |page: String| total(&page, "switchyard_raft_is_leader") > 0.0;
+    (nodes.iter().copied()).find(|node| scrape(*node).is_ok_and(leads))
 }
 
 /// The counters of some nodes at one time.

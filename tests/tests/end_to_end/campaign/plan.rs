@@ -6,35 +6,46 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// Users must be served within this time.
-pub(super) const SERVICE_LIMIT: Duration = Duration::from_secs(30);
-/// The default of `ping_timeout` (contract B6).
-const HANG_TIMEOUT: Duration = Duration::from_secs(30);
-/// The `ping_timeout` that some plans write. [`SERVICE_LIMIT`] includes this much for a hang.
-pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connector stops a command that has not connected for this long: the default of `--timeout`, and
-/// the time until SIGKILL.
-pub(super) const START_TIME: Duration = Duration::from_secs(62);
-/// A client repeats a join that has had no response for this long.
-pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// By now the deployment is complete, and its idle traffic has been measured.
-pub(super) const TRAFFIC_START: Duration = Duration::from_secs(18);
+use super::checks::table::{ROWS, Row};
+use super::record::Bot;
+use crate::uplink_acks::server::Conflict;
 
-#[derive(Debug, Clone)]
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+/// By now the deployment is complete, and its idle traffic has been measured.
+pub(super) const TRAFFIC_START: Duration = Duration::from_secs(14);
+/// By now the users are in their rooms.
+const FIRST_FAULT: Duration = Duration::from_secs(20);
+/// The bots write at multiples of this time.
+pub(super) const ROUND: Duration = Duration::from_millis(250);
+/// Everything must be healthy this long after overlapping faults have healed.
+const RECOVERY: Duration = Duration::from_secs(30);
+/// The same after a single fault, counted from when its row has service back.
+const STRICT_RECOVERY: Duration = Duration::from_secs(12);
+/// The traffic goes on for this long afterwards.
+const LAST_TRAFFIC: Duration = Duration::from_secs(3);
+/// The time in which a join can crash a gateway three times (contract J5).
+const POISON_TIME: Duration = Duration::from_secs(20);
+
+#[derive(Clone)]
 pub(super) struct Plan {
+    /// In strict mode, the row of the only step.
+    pub(super) row: Option<&'static Row>,
     pub(super) setup: Setup,
     pub(super) gateway: Gateway,
     pub(super) traffic: Traffic,
     /// In order of time.
     pub(super) steps: Vec<Step>,
+    /// When the last fault ends. Stale files are corrected then.
+    pub(super) healed: Duration,
+    /// From when everything must be healthy.
+    pub(super) healthy: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Setup {
     pub(super) nodes: usize,
     pub(super) has_small_budgets: bool,
-    /// One more line for the `[[component]]`.
+    /// One more line for the gateway's `[[component]]`.
     pub(super) key: &'static str,
     /// The node that has missed a reload, and what its file says instead.
     pub(super) stale: Option<(usize, StaleFile)>,
@@ -43,6 +54,10 @@ pub(super) struct Setup {
     pub(super) has_connectors: bool,
     /// The node that each copy tries first.
     pub(super) first_nodes: [usize; 2],
+    /// Whether all bots have a `[[component]]`. The pool always has one.
+    pub(super) declares_bots: bool,
+    pub(super) conflict: Conflict,
+    pub(super) has_module: bool,
     /// With one, the nodes know each other and the server by host name.
     pub(super) network: Option<PoorNetwork>,
 }
@@ -78,6 +93,7 @@ pub(super) struct Gateway {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Behaviour {
     Prompt,
+    /// Until [`Plan::healed`].
     Slow,
     /// Slow, and writes nothing until it has handled a whole read, as slixmpp does.
     Batching,
@@ -97,7 +113,6 @@ pub(super) struct Traffic {
     pub(super) burst: Option<Duration>,
     /// When a user sends the input on which the gateway crashes.
     pub(super) poison: Option<Duration>,
-    pub(super) end: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -105,28 +120,36 @@ pub(super) struct Step {
     pub(super) at: Duration,
     pub(super) action: Action,
     pub(super) target: Target,
-    /// `None` if the fault never heals.
-    pub(super) lasts: Option<Duration>,
+    pub(super) lasts: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Kill,
     Stop,
+    Drain,
     PowerLoss,
     Freeze,
+    Suspend,
     /// Kills a gateway, but not its connector.
     Crash,
     Partition(Peers, Packets),
     StallDisk,
     FillDisk,
-    Reload,
+    /// Does nothing, because [`Setup::stale`] is the fault.
+    MissReload,
+    RotateSecret,
+    /// Reloads the gateway with `balance = "sender"`, and afterwards as it was.
+    ChangePolicy,
     RollingRestart,
+    /// The bot stops reading, and the others send it large messages.
+    StallReceiver(Bot),
 }
 
 /// The other side of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Peers {
+    /// The next node.
     OneNode,
     Nodes,
     Server,
@@ -148,6 +171,8 @@ pub(super) enum Target {
     Leader,
     UplinkNode,
     GatewayNode,
+    /// All nodes but this one.
+    OtherNodes(usize),
     AllNodes,
     ActiveCopy,
     Server,
@@ -165,83 +190,104 @@ pub(super) fn millis(rng: &mut Rng, range: Range<u64>) -> Duration {
     Duration::from_millis(rng.u64(range))
 }
 
+/// A time within `rounds` after `start`. Mostly, the bots' stanzas are on their way then.
+fn moment(rng: &mut Rng, start: Duration, rounds: u32) -> Duration {
+    let latest = pick(rng, &[30, 30, 250]);
+    start + ROUND * rng.u32(..rounds) + millis(rng, 0..latest)
+}
+
+fn some_node(rng: &mut Rng, nodes: usize) -> Target {
+    use Target::{GatewayNode, Leader, Node, UplinkNode};
+    let any = Node(rng.usize(..nodes));
+    pick(rng, &[any, Leader, GatewayNode, UplinkNode, UplinkNode])
+}
+
 impl Plan {
-    pub(super) fn from_seed(seed: u64) -> Self {
-        let rng = &mut Rng::with_seed(seed);
-        let (setup, gateway) = (Setup::random(rng), Gateway::random(rng));
-        let mut steps: Vec<Step> = Vec::new();
-        let mut at = TRAFFIC_START + 5 * SECOND;
-        for _ in 0..rng.usize(1..=3) {
-            at += millis(rng, 200..16_000);
-            let mut step = Step::random(rng, &setup, at);
-            // Service must be possible in the end, so that every message can have its outcome.
-            let has_spare = match step.target {
-                Target::AllNodes | Target::Server => false,
-                Target::ActiveCopy => setup.copies > 1 && step.action != Action::Crash,
-                _ => setup.nodes > 1,
-            };
-            // Nothing shows that such a gateway hangs, so its standby never serves (contract B6).
-            let is_undetectable = (step.action, step.target, gateway.behaviour)
-                == (Action::Freeze, Target::ActiveCopy, Behaviour::DeafToPings);
-            if has_spare
-                && steps.iter().all(|step| step.lasts.is_some())
-                && percent(rng, 40)
-                && !is_undetectable
-            {
-                step.lasts = None;
-            }
-            steps.push(step);
+    /// The set-up of the failure table and one of its faults. Consecutive seeds take turns among these.
+    pub(super) fn strict(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed).fork();
+        let cases = (ROWS.iter()).flat_map(|row| row.faults.iter().map(move |it| (row, *it)));
+        let cases: Vec<_> = cases.collect();
+        let (row, (action, target)) = cases[(seed % cases.len() as u64) as usize];
+        // The row's own node numbers stand for any node.
+        let target = match target {
+            Target::Node(_) => some_node(rng, 3),
+            Target::OtherNodes(_) => Target::OtherNodes(rng.usize(..3)),
+            _ => target,
+        };
+        let at = moment(rng, FIRST_FAULT, 12);
+        let lasts = match action {
+            Action::Crash => Duration::ZERO,
+            _ if percent(rng, 25) => millis(rng, 500..8000),
+            _ => (row.back_by(at, at) - at).max(12 * SECOND) + millis(rng, 2000..12_000),
+        };
+        let mut setup = Setup::of_table(rng);
+        if action == Action::MissReload {
+            setup.stale = Some(StaleFile::random(rng, 3));
         }
-        let has_burst = gateway.behaviour == Behaviour::Batching || percent(rng, 25);
-        let crashes = matches!(
-            gateway.behaviour,
-            Behaviour::CrashesOnMessage | Behaviour::CrashesOnJoin | Behaviour::CrashesAfterJoin
-        );
-        let [burst, poison] = [has_burst, crashes]
-            .map(|occurs| occurs.then(|| TRAFFIC_START + millis(rng, 4000..30_000)));
-        let changes = steps
-            .iter()
-            .map(|step| match (step.action, step.target, step.lasts) {
-                (Action::Freeze, Target::ActiveCopy, None) => {
-                    step.at + setup.hang_timeout() - PING_TIMEOUT
-                }
-                _ => step.at + step.lasts.unwrap_or_default(),
-            });
-        let last_change = changes.chain(burst).chain(poison).fold(at, Duration::max);
-        // A slow gateway needs this long to catch up, and only then can status be judged.
-        // Its backlog grows with the outage.
-        let outage = steps
-            .iter()
-            .filter_map(|step| step.lasts)
-            .max()
-            .unwrap_or_default();
-        let catch_up = match gateway.behaviour {
-            Behaviour::Batching => 30 * SECOND + outage,
-            Behaviour::Slow => outage,
-            _ => Duration::ZERO,
-        };
-        let traffic = Traffic {
-            seed: rng.u64(..),
-            crowd: if setup.has_small_budgets {
-                pick(rng, &[0, 80, 120])
-            } else {
-                0
-            },
-            burst,
-            poison,
-            end: last_change + SERVICE_LIMIT + catch_up + 8 * SECOND,
-        };
+        let healed = at + lasts;
         Self {
+            row: Some(row),
             setup,
-            gateway,
-            traffic,
-            steps,
+            gateway: Gateway::new(rng, Behaviour::Prompt),
+            traffic: Traffic {
+                seed: rng.u64(..),
+                crowd: 0,
+                burst: None,
+                poison: None,
+            },
+            steps: vec![Step {
+                at,
+                action,
+                target,
+                lasts,
+            }],
+            healed,
+            healthy: row.back_by(at, healed).max(healed) + STRICT_RECOVERY,
         }
     }
 
-    /// The same plan on a poor network. Consecutive seeds take turns among the conditions.
+    /// Any set-up, and two or three faults that mostly overlap.
+    pub(super) fn loose(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed).fork();
+        let (setup, behaviour) = (Setup::random(rng), Behaviour::random(rng));
+        let mut start = FIRST_FAULT;
+        let mut steps = Vec::new();
+        for _ in 0..rng.usize(2..=3) {
+            let at = moment(rng, start, 2);
+            steps.push(Step::random(rng, &setup, at));
+            start += ROUND * rng.u32(2..48);
+        }
+        let has_burst = behaviour == Behaviour::Batching || percent(rng, 25);
+        let crashes = matches!(
+            behaviour,
+            Behaviour::CrashesOnMessage | Behaviour::CrashesOnJoin | Behaviour::CrashesAfterJoin
+        );
+        let [burst, poison] = [has_burst, crashes]
+            .map(|occurs| occurs.then(|| TRAFFIC_START + millis(rng, 4000..20_000)));
+        let ends = steps.iter().map(|step| step.at + step.lasts).chain(burst);
+        let ends = ends.chain(poison.map(|at| at + POISON_TIME));
+        let healed = ends.max().unwrap_or_default();
+        let traffic = Traffic {
+            seed: rng.u64(..),
+            crowd: pick(rng, &[0, 80, 120]) * usize::from(setup.has_small_budgets),
+            burst,
+            poison,
+        };
+        Self {
+            row: None,
+            setup,
+            gateway: Gateway::new(rng, behaviour),
+            traffic,
+            steps,
+            healed,
+            healthy: healed + RECOVERY,
+        }
+    }
+
+    /// A loose plan on a poor network. Consecutive seeds take turns among the conditions.
     pub(super) fn on_poor_network(seed: u64) -> Self {
-        let mut plan = Self::from_seed(seed);
+        let mut plan = Self::loose(seed);
         plan.setup.network = Some(match seed % 3 {
             0 => PoorNetwork::SilentNameServer,
             1 => PoorNetwork::DeadAddress,
@@ -249,52 +295,69 @@ impl Plan {
         });
         plan
     }
+
+    pub(super) fn traffic_end(&self) -> Duration {
+        self.healthy + LAST_TRAFFIC
+    }
+
+    /// The step with this action that lasts at `time`.
+    pub(super) fn step_at(&self, action: Action, time: Duration) -> Option<&Step> {
+        let mut steps = self.steps.iter().filter(|step| step.action == action);
+        steps.find(|step| (step.at..step.at + step.lasts).contains(&time))
+    }
 }
 
 impl Setup {
+    fn of_table(rng: &mut Rng) -> Self {
+        Self {
+            nodes: 3,
+            has_small_budgets: false,
+            key: "",
+            stale: None,
+            copies: 2,
+            has_connectors: true,
+            first_nodes: [rng.usize(..3), rng.usize(..3)],
+            declares_bots: rng.bool(),
+            conflict: Conflict::KickOld,
+            has_module: percent(rng, 85),
+            network: None,
+        }
+    }
+
     fn random(rng: &mut Rng) -> Self {
-        let (nodes, copies) = (pick(rng, &[1, 3, 3, 3, 3]), pick(rng, &[1, 2, 2]));
+        let nodes = pick(rng, &[1, 3, 3, 3, 3, 3]);
         let keys = [
             "balance = \"sender\"",
             "balance = \"recipient\"",
             "hold = 20000",
             "ping_timeout = 10000",
         ];
-        let files = [
-            StaleFile::NoTable,
-            StaleFile::NoTable,
-            StaleFile::OldSecret,
-            StaleFile::OldServer,
-        ];
+        let conflict = match rng.u8(..10) {
+            0 => Conflict::Refuse,
+            1 => Conflict::Share,
+            _ => Conflict::KickOld,
+        };
         Self {
             nodes,
-            has_small_budgets: percent(rng, 35),
-            key: if percent(rng, 20) {
-                pick(rng, &keys)
-            } else {
-                ""
+            has_small_budgets: percent(rng, 30),
+            key: match percent(rng, 20) {
+                true => pick(rng, &keys),
+                false => "",
             },
-            stale: (nodes > 1 && percent(rng, 25)).then(|| (rng.usize(..nodes), pick(rng, &files))),
-            copies,
+            stale: (nodes > 1 && percent(rng, 25)).then(|| StaleFile::random(rng, nodes)),
+            copies: pick(rng, &[1, 2, 2]),
             has_connectors: percent(rng, 70),
             first_nodes: [rng.usize(..nodes), rng.usize(..nodes)],
+            declares_bots: rng.bool(),
+            conflict,
+            has_module: conflict != Conflict::Share && percent(rng, 85),
             network: None,
         }
     }
 
-    pub(super) fn is_standby(&self) -> bool {
-        !self.key.starts_with("balance")
-    }
-
-    pub(super) fn has_written_timeout(&self) -> bool {
-        self.key.starts_with("ping_timeout")
-    }
-
-    pub(super) fn hang_timeout(&self) -> Duration {
-        match self.has_written_timeout() {
-            true => PING_TIMEOUT,
-            false => HANG_TIMEOUT,
-        }
+    pub(super) fn bots(&self) -> Vec<Bot> {
+        let on_nodes = (0..self.nodes).flat_map(|node| [Bot::Direct(node), Bot::Relayed(node)]);
+        on_nodes.chain([Bot::Pooled(0), Bot::Pooled(1)]).collect()
     }
 
     pub(super) fn stale_file(&self, node: usize) -> Option<StaleFile> {
@@ -303,24 +366,36 @@ impl Setup {
     }
 }
 
-impl Gateway {
+impl StaleFile {
+    fn random(rng: &mut Rng, nodes: usize) -> (usize, Self) {
+        let files = [Self::NoTable, Self::OldSecret, Self::OldServer];
+        (rng.usize(..nodes), pick(rng, &files))
+    }
+}
+
+impl Behaviour {
     fn random(rng: &mut Rng) -> Self {
-        let behaviour = match rng.u8(..20) {
-            0..8 => Behaviour::Prompt,
-            8..11 => Behaviour::Slow,
-            11..14 => Behaviour::Batching,
-            14..16 => Behaviour::DeafToPings,
-            16 => Behaviour::CrashesOnMessage,
-            17 => Behaviour::CrashesAfterJoin,
-            _ => Behaviour::CrashesOnJoin,
-        };
+        match rng.u8(..20) {
+            0..9 => Self::Prompt,
+            9..12 => Self::Slow,
+            12..14 => Self::Batching,
+            14..16 => Self::DeafToPings,
+            16 => Self::CrashesOnMessage,
+            17 => Self::CrashesAfterJoin,
+            _ => Self::CrashesOnJoin,
+        }
+    }
+}
+
+impl Gateway {
+    fn new(rng: &mut Rng, behaviour: Behaviour) -> Self {
         Self {
             behaviour,
-            start_time: millis(rng, 50..1500),
-            load_time: millis(rng, 500..1500) * rng.u32(..2),
+            start_time: millis(rng, 50..1000),
+            load_time: millis(rng, 300..1000) * rng.u32(..2),
             join_time: match behaviour {
                 Behaviour::Batching => Duration::ZERO,
-                _ => millis(rng, 50..2000),
+                _ => millis(rng, 50..1500),
             },
         }
     }
@@ -329,91 +404,56 @@ impl Gateway {
 impl Step {
     fn random(rng: &mut Rng, setup: &Setup, at: Duration) -> Self {
         use Action::{
-            Crash, FillDisk, Freeze, Kill, Partition, PowerLoss, Reload, RollingRestart, StallDisk,
-            Stop,
+            ChangePolicy, Crash, Drain, FillDisk, Freeze, Kill, Partition, PowerLoss,
+            RollingRestart, RotateSecret, StallDisk, StallReceiver, Stop, Suspend,
         };
+        use Peers::{Everybody, Nodes, OneNode, Server};
         let packets = pick(rng, &[Packets::Incoming, Packets::Outgoing, Packets::All]);
         let peers = match setup.nodes {
-            1 => pick(rng, &[Peers::Server, Peers::Everybody]),
-            _ => pick(
-                rng,
-                &[
-                    Peers::OneNode,
-                    Peers::Nodes,
-                    Peers::Server,
-                    Peers::Everybody,
-                ],
-            ),
+            1 => pick(rng, &[Server, Everybody]),
+            _ => pick(rng, &[OneNode, Nodes, Server, Everybody]),
         };
-        let any = Target::Node(rng.usize(..setup.nodes));
-        let node = pick(
-            rng,
-            &[
-                any,
-                Target::Leader,
-                Target::UplinkNode,
-                Target::GatewayNode,
-                Target::GatewayNode,
-            ],
-        );
-        let cut_off = Partition(Peers::Nodes, packets);
-        let (target, actions): (_, &[_]) = match rng.u8(..20) {
-            0..5 => (node, &[Kill, Stop, PowerLoss, Freeze]),
-            5..8 => (node, &[Partition(peers, packets)]),
-            8..11 => (node, &[StallDisk, StallDisk, FillDisk]),
-            11..14 => (
-                Target::AllNodes,
-                &[
-                    Reload,
-                    Reload,
-                    RollingRestart,
-                    RollingRestart,
-                    RollingRestart,
-                    Kill,
-                    Stop,
-                    StallDisk,
-                ],
-            ),
-            14..18 => (
+        let (node, cut_off) = (some_node(rng, setup.nodes), Partition(Nodes, packets));
+        let (target, actions): (_, &[_]) = match rng.u8(..22) {
+            0..6 => (node, &[Kill, Stop, Drain, PowerLoss, Freeze, Suspend]),
+            6..9 => (node, &[Partition(peers, packets)]),
+            9..11 => (node, &[StallDisk, StallDisk, FillDisk]),
+            11..13 => (Target::AllNodes, &[RollingRestart, Kill, Stop, StallDisk]),
+            13..15 => (Target::AllNodes, &[RotateSecret, ChangePolicy]),
+            15 => (node, &[StallReceiver(pick(rng, &setup.bots()))]),
+            16..20 => (
                 Target::ActiveCopy,
-                &[Crash, Crash, Kill, Stop, PowerLoss, Freeze, cut_off],
+                &[Crash, Kill, Stop, PowerLoss, Freeze, Suspend, cut_off],
             ),
             _ => (Target::Server, &[Kill, Kill, PowerLoss, Freeze, cut_off]),
         };
         let action = pick(rng, actions);
         let lasts = match action {
-            Reload | Crash => Duration::ZERO,
-            RollingRestart => 10 * SECOND,
-            _ if percent(rng, 35) => millis(rng, 500..8000),
-            _ => millis(rng, 8000..40_000),
+            RotateSecret | Crash => Duration::ZERO,
+            RollingRestart => 15 * SECOND,
+            _ if percent(rng, 30) => millis(rng, 500..8000),
+            _ => millis(rng, 8000..24_000),
         };
         Self {
             at,
             action,
             target,
-            lasts: Some(lasts),
+            lasts,
         }
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { setup, gateway, .. } = self;
         write!(
             out,
-            "plan:\n  {:?}\n  {:?}\n  {:?}",
-            self.setup, self.gateway, self.traffic
+            "plan:\n  {setup:?}\n  {gateway:?}\n  {:?}",
+            self.traffic
         )?;
         for step in &self.steps {
-            write!(
-                out,
-                "\n  at {:?}: {:?} of {:?}",
-                step.at, step.action, step.target
-            )?;
-            match step.lasts {
-                Some(time) => write!(out, " for {time:?}")?,
-                None => write!(out, ", which never heals")?,
-            }
+            write!(out, "\n  {step:?}")?;
         }
-        Ok(())
+        write!(out, "\n  healthy from {:?}", self.healthy)
     }
 }

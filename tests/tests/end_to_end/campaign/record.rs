@@ -1,10 +1,13 @@
-//! The history of a run, as the users, the gateway and the operator saw it.
+//! The history of a run, as the users, the components and the operator saw it.
 
 use std::fmt;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use switchyard_tests::Element;
+use switchyard_tests::client::reason;
 use switchyard_tests::simulation::{self, Machine};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +16,8 @@ pub(super) enum Host {
     /// The machine of one copy of the gateway.
     Copy(usize),
     Server,
+    /// The bots and their connectors.
+    Bots,
 }
 
 impl Host {
@@ -21,15 +26,12 @@ impl Host {
             Self::Node(node) => format!("node{node}"),
             Self::Copy(copy) => format!("copy{copy}"),
             Self::Server => "server".to_owned(),
+            Self::Bots => "bots".to_owned(),
         }
     }
 
     pub(super) fn machine(self) -> Machine {
         Machine::named(&self.name())
-    }
-
-    pub(super) fn is_node(self) -> bool {
-        matches!(self, Self::Node(_))
     }
 }
 
@@ -37,12 +39,37 @@ impl Host {
 pub(super) enum Fault {
     Killed,
     Stopped,
+    Drained,
     PoweredOff,
+    /// Its program has got SIGSTOP.
     Frozen,
+    /// The whole machine stands still.
+    Suspended,
     /// Its packets to that host are lost.
     CutFrom(Host),
     StalledDisk,
     FullDisk,
+}
+
+/// A component that exchanges stanzas with the other bots. Its number is that of its first node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Bot {
+    Direct(usize),
+    /// Behind a connector.
+    Relayed(usize),
+    /// One of the two instances of a domain under `sender`, also behind a connector.
+    Pooled(usize),
+}
+
+/// A sender or receiver of stanzas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Party {
+    Server,
+    /// Whichever copy is active.
+    Gateway,
+    Bot(Bot),
+    /// Whichever [`Bot::Pooled`] has the sender's share.
+    Pool,
 }
 
 /// A user's login, which lasts as long as the server's process.
@@ -72,55 +99,39 @@ impl fmt::Debug for Session {
     }
 }
 
-/// A user's message, or the gateway's reply to it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Message {
-    pub(super) session: Session,
-    pub(super) is_in_room: bool,
-    pub(super) is_reply: bool,
-    pub(super) number: usize,
-}
-
-impl Message {
-    pub(super) fn id(self) -> String {
-        let place = if self.is_in_room { "room" } else { "chat" };
-        let kind = if self.is_reply { "reply" } else { "message" };
-        format!("{place}-{kind}-{}", self.number)
-    }
-
-    pub(super) fn parse(session: Session, id: &str) -> Option<Self> {
-        let message = Self {
-            session,
-            is_in_room: id.starts_with("room"),
-            is_reply: id.contains("reply"),
-            number: id.rsplit('-').next()?.parse().ok()?,
-        };
-        (message.id() == id).then_some(message)
-    }
-}
-
-impl fmt::Debug for Message {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} of {:?}", self.id(), self.session)
-    }
-}
-
-/// One process of the gateway. It has at most one stream.
+/// One process of the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RunId(pub(super) u32);
 
-/// A component connection at the server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Uplink {
-    pub(super) node: usize,
-    pub(super) port: u16,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Chat,
+    Groupchat,
+    Request,
+    /// The result for an iq request.
+    Response,
 }
 
-/// Where a message was written or read.
+/// A numbered stanza, as its sender wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Server(Option<Uplink>),
-    Gateway(RunId),
+pub(super) struct Sent {
+    pub(super) from: Party,
+    pub(super) to: Party,
+    pub(super) kind: Kind,
+    /// The user who sends or receives it.
+    pub(super) user: Option<Session>,
+    /// Tells the sender's connections apart.
+    pub(super) connection: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// `instance` tells the processes of the gateway apart.
+    Arrived { by: Party, instance: u32 },
+    /// The error's type, condition and text.
+    Bounced { by: Party, error: String },
+    /// The gateway ignored it after its arrival, because its sender was not in the room.
+    Discarded,
 }
 
 /// What a client shows for its room.
@@ -128,25 +139,15 @@ pub(super) enum Place {
 pub(super) enum Belief {
     Joining,
     Inside,
-    /// The user has left, by a presence on this connection.
-    Left(Option<Uplink>),
-    /// The user was refused or removed.
+    Left,
+    /// Its join has failed.
+    Refused,
+    /// It was told that it has left.
     Removed,
     Offline,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Exit {
-    /// By SIGKILL or a power loss.
-    Killed,
-    Terminated,
-    /// It crashed on its input.
-    Poisoned,
-    /// Its stream ended or never opened, for this reason.
-    Disconnected(String),
-}
-
-/// The activity of the running nodes while users send nothing.
+/// The activity of the nodes while nobody sends anything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Idle {
     /// Between the busiest pair of nodes.
@@ -156,120 +157,107 @@ pub(super) struct Idle {
     pub(super) queues: Vec<(usize, &'static str)>,
 }
 
+/// A row that `switchyard status` has printed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Status {
+    pub(super) node: usize,
+    pub(super) domain: String,
+    /// Empty if the row is missing.
+    pub(super) state: String,
+    pub(super) problems: Vec<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Event {
+    /// A step of the plan begins, against these hosts.
+    Step {
+        hosts: Vec<Host>,
+        leader: Option<usize>,
+    },
     Fault(Host, Fault),
     Healed(Host, Fault),
-    Reloaded,
     /// A node or connector exited although nobody had told it to, or a node exited with an error.
     Exited(Host),
-    /// The process of a host that was told to stop has ended.
-    HasStopped(Host),
-    UplinkOpened(Uplink),
-    UplinkClosed(Uplink),
-    Sent(Message, Place),
-    Arrived(Message, Place),
-    Bounced(Message, String),
+    /// The uplink, a bot or a bot's connector has logged in to this node.
+    Attached(Party, usize),
+    /// The connector of this copy has logged in to this node.
+    CopyAttached(usize, usize),
+    /// A bot's stream has ended.
+    Disconnected(Bot, String),
     Believes(Session, Belief),
-    Started {
-        run: RunId,
-        copy: usize,
-    },
-    /// `node` is `None` behind a connector.
-    Connected {
-        run: RunId,
-        node: Option<usize>,
-    },
-    /// The copy's connector has logged in to this node since the last tick.
-    Attached {
-        copy: usize,
-        node: usize,
-    },
-    Ended(RunId, Exit),
-    /// The gateway has accepted the join on which it is about to crash.
-    Crashing(RunId),
-    /// The gateway begins a batch that takes this long.
-    Busy(RunId, Duration),
+    Started(RunId, Host),
+    Connected(RunId),
+    Ended(RunId, String),
     Admitted(Session, RunId),
     Dismissed(Session, RunId),
-    /// The gateway ignored a room message, because its sender was not in the room.
-    Discarded(Message, RunId),
     /// Another team's component received a stanza for the gateway.
     Intercepted(String),
-    /// `state` is empty if the command printed no row for the gateway.
-    Status {
-        node: usize,
-        state: String,
-        problem: String,
-    },
+    /// The gateway's row, while the traffic runs.
+    Status(Status),
+    /// Any row, when everything must have healed.
+    FinalStatus(Status),
     Idle(Idle),
 }
 
-impl Event {
-    /// The user whom it concerns, if it concerns only one.
-    pub(super) fn session(&self) -> Option<Session> {
-        match self {
-            Self::Sent(message, _)
-            | Self::Arrived(message, _)
-            | Self::Bounced(message, _)
-            | Self::Discarded(message, _) => Some(message.session),
-            Self::Believes(session, _)
-            | Self::Admitted(session, _)
-            | Self::Dismissed(session, _) => Some(*session),
-            _ => None,
-        }
-    }
+/// Each list is in order of time.
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) events: Vec<(Duration, Event)>,
+    /// A stanza's index is its number.
+    pub(super) stanzas: Vec<(Duration, Sent)>,
+    pub(super) outcomes: Vec<(Duration, usize, Outcome)>,
 }
 
-pub(super) type Entry = (Duration, Event);
-
 #[derive(Clone, Default)]
-pub(super) struct Record(Arc<Mutex<Vec<Entry>>>);
+pub(super) struct Record(Arc<Mutex<History>>);
+
+/// The number in an id that [`Record::send`] has returned. A request's id may have got a prefix.
+pub(super) fn number_in(id: &str) -> Option<usize> {
+    id.rsplit_once("stanza")?.1.parse().ok()
+}
 
 impl Record {
     pub(super) fn add(&self, event: Event) {
         simulation::note(format_args!("{event:?}"));
-        self.0.lock().push((simulation::elapsed(), event));
+        self.0.lock().events.push((simulation::elapsed(), event));
+    }
+
+    /// Returns the stanza's id.
+    pub(super) fn send(&self, sent: Sent) -> String {
+        let stanzas = &mut self.0.lock().stanzas;
+        stanzas.push((simulation::elapsed(), sent));
+        format!("stanza{}", stanzas.len() - 1)
+    }
+
+    /// Records the outcome of the stanza with this id, if it is a numbered one.
+    pub(super) fn settle(&self, id: &str, outcome: Outcome) {
+        let entry = number_in(id).map(|number| (simulation::elapsed(), number, outcome));
+        self.0.lock().outcomes.extend(entry);
+    }
+
+    /// Records the arrival of a stanza, or the bounce that it is.
+    pub(super) fn receive(&self, stanza: &Element, by: Party, instance: u32) {
+        let outcome = match stanza.stanza_error() {
+            Some((_, kind)) => Outcome::Bounced {
+                by,
+                error: format!("{kind} {}", reason(stanza)),
+            },
+            None => Outcome::Arrived { by, instance },
+        };
+        // A result has the id of its request, so its child has its own.
+        let numbered = match stanza.attribute("type") {
+            "result" => stanza.children.first(),
+            _ => Some(stanza),
+        };
+        self.settle(numbered.map_or("", |it| it.attribute("id")), outcome);
     }
 
     pub(super) fn latest<T>(&self, select: impl Fn(&Event) -> Option<T>) -> Option<T> {
-        self.0
-            .lock()
-            .iter()
-            .rev()
-            .find_map(|(_, event)| select(event))
+        let history = self.0.lock();
+        history.events.iter().rev().find_map(|(_, it)| select(it))
     }
 
-    /// When the gateways will have handled all that they have read.
-    pub(super) fn busy_until(&self) -> Duration {
-        let end = |(at, event): &Entry| match event {
-            Event::Busy(_, time) => Some(*at + *time),
-            _ => None,
-        };
-        self.0
-            .lock()
-            .iter()
-            .filter_map(end)
-            .max()
-            .unwrap_or_default()
-    }
-
-    /// When a gateway last ended, or admitted or dismissed a user.
-    pub(super) fn last_move(&self) -> Duration {
-        let is_move = |(_, event): &&Entry| {
-            matches!(
-                event,
-                Event::Ended(..) | Event::Admitted(..) | Event::Dismissed(..)
-            )
-        };
-        let entries = self.0.lock();
-        entries
-            .iter()
-            .rfind(is_move)
-            .map_or(Duration::ZERO, |(at, _)| *at)
-    }
-
-    pub(super) fn entries(&self) -> Vec<Entry> {
-        self.0.lock().clone()
+    pub(super) fn take(&self) -> History {
+        mem::take(&mut self.0.lock())
     }
 }

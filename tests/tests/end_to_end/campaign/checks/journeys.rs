@@ -1,102 +1,72 @@
-//! Enters the messages of a run into one ledger per conversation.
+//! Collects what happened to each stanza.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use switchyard_tests::ledger::{self, Ledger};
+use anyhow::Result;
+use switchyard_tests::ledger::{Anomaly, Ledger};
 
-use crate::campaign::record::{Entry, Event, Message, Place, RunId};
+use crate::campaign::plan::Plan;
+use crate::campaign::record::{History, Kind, Outcome, Party, Sent};
 
-pub(super) type Journey = ledger::Journey<Sent, Arrival, Duration>;
-
-pub(super) struct Sent {
-    /// Its position in the record.
-    pub(super) index: usize,
+#[derive(Debug)]
+pub(super) struct Journey {
     pub(super) at: Duration,
-    pub(super) origin: Place,
+    pub(super) sent: Sent,
+    /// The first one, with its receiver.
+    pub(super) arrival: Option<(Duration, Party)>,
+    /// Each with its receiver and its error.
+    pub(super) bounces: Vec<(Duration, Party, String)>,
+    pub(super) is_duplicated: bool,
+    pub(super) is_overtaken: bool,
+    pub(super) is_discarded: bool,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Arrival {
-    pub(super) at: Duration,
-    place: Place,
-}
-
-#[derive(Default)]
-pub(super) struct Conversations {
-    ledgers: BTreeMap<Message, Ledger<Sent, Arrival, Duration>>,
-    /// The number of each message in its ledger.
-    numbers: BTreeMap<Message, usize>,
-}
-
-impl Conversations {
-    pub(super) fn new(entries: &[Entry]) -> Self {
-        let mut conversations = Self::default();
-        for (index, (at, event)) in entries.iter().enumerate() {
-            conversations.enter(index, *at, event);
-        }
-        conversations
+impl Journey {
+    /// It has reached no receiver that used it, and its sender has no error.
+    pub(super) const fn is_lost(&self) -> bool {
+        (self.arrival.is_none() || self.is_discarded) && self.bounces.is_empty()
     }
+}
 
-    fn enter(&mut self, index: usize, at: Duration, event: &Event) {
-        match *event {
-            Event::Sent(message, origin) => {
-                let number = self.ledger(message).send(Sent { index, at, origin });
-                self.numbers.insert(message, number);
+pub(super) fn follow(plan: &Plan, history: &History) -> Result<Vec<Journey>> {
+    let mut ledger = Ledger::default();
+    for sent in &history.stanzas {
+        ledger.send(*sent);
+    }
+    let (mut conversations, mut discarded) = (BTreeMap::new(), BTreeSet::new());
+    for (at, number, outcome) in &history.outcomes {
+        match outcome.clone() {
+            Outcome::Arrived { by, instance } => {
+                // Contract D2 orders what one connection sends to one instance in one conversation.
+                // After a single fault, order also holds across the uplink's connections and a takeover.
+                let mut sent = history.stanzas[*number].1;
+                let instance = plan.row.is_none().then_some(instance);
+                if plan.row.is_some() && plan.setup.has_module && sent.from == Party::Server {
+                    sent.connection = 0;
+                }
+                let conversation = (sent.user, sent.kind == Kind::Groupchat);
+                let key = (sent.from, sent.connection, conversation, by, instance);
+                let next = conversations.len();
+                let index = *conversations.entry(key).or_insert(next);
+                let ordered = (sent.kind != Kind::Response).then_some(index);
+                ledger.arrive(*number, ordered, (*at, by))?;
             }
-            Event::Arrived(message, place) => {
-                let (number, ledger) = (self.numbers[&message], self.ledger(message));
-                // Order holds for each conversation and instance (contract D2).
-                let run = run_at(place).or_else(|| gateway(&ledger.journeys()[number]));
-                let connection = run.map(|run| run.0 as usize);
-                ledger
-                    .arrive(number, connection, Arrival { at, place })
-                    .expect("it was sent");
-            }
-            Event::Bounced(message, _) => {
-                let (number, ledger) = (self.numbers[&message], self.ledger(message));
-                ledger.bounce(number, at).expect("it was sent");
-            }
-            _ => {}
+            Outcome::Bounced { by, error } => ledger.bounce(*number, (*at, by, error))?,
+            Outcome::Discarded => _ = discarded.insert(*number),
         }
     }
-
-    fn ledger(&mut self, message: Message) -> &mut Ledger<Sent, Arrival, Duration> {
-        self.ledgers.entry(conversation(message)).or_default()
-    }
-
-    pub(super) fn journeys(&self) -> BTreeMap<Message, &Journey> {
-        self.numbers
-            .iter()
-            .map(|(message, number)| {
-                let ledger = &self.ledgers[&conversation(*message)];
-                (*message, &ledger.journeys()[*number])
-            })
-            .collect()
-    }
-}
-
-/// The gateway that sent or received the message.
-pub(super) fn gateway(journey: &Journey) -> Option<RunId> {
-    run_at(journey.sent.origin).or_else(|| run_at(journey.arrival?.place))
-}
-
-/// When the message arrived or bounced.
-pub(super) fn outcomes(journey: &Journey) -> impl Iterator<Item = Duration> {
-    let arrived = journey.arrival.map(|arrival| arrival.at);
-    journey.bounces.iter().copied().chain(arrived)
-}
-
-fn conversation(message: Message) -> Message {
-    Message {
-        number: 0,
-        ..message
-    }
-}
-
-fn run_at(place: Place) -> Option<RunId> {
-    match place {
-        Place::Gateway(run) => Some(run),
-        Place::Server(_) => None,
-    }
+    let journeys = ledger.journeys().iter().enumerate().map(|(number, it)| {
+        let anomalies = it.anomalies();
+        Journey {
+            at: it.sent.0,
+            sent: it.sent.1,
+            arrival: it.arrival,
+            bounces: it.bounces.clone(),
+            is_duplicated: anomalies.contains(&Anomaly::Duplicated),
+            is_overtaken: anomalies.contains(&Anomaly::OutOfOrder),
+            is_discarded: discarded.contains(&number),
+        }
+    });
+    Ok(journeys.collect())
 }

@@ -1,34 +1,27 @@
-//! The checks, as pure functions of a plan and its record.
+//! The checks, as pure functions of a plan and its history.
+//!
+//! `safety` and `health` apply to every run. `strict` adds the row of the failure `table`.
 
-mod carriers;
-mod components;
-mod delivery;
-mod idle;
+mod health;
 mod journeys;
-mod losses;
 mod report;
-mod rooms;
-mod service;
-mod status;
-mod tests;
-mod timeline;
+mod safety;
+mod strict;
+pub(super) mod table;
+
+use anyhow::Result;
 
 use self::report::Report;
-use self::timeline::Timeline;
 use super::plan::Plan;
-use super::record::Entry;
+use super::record::History;
 
-pub(super) fn check(plan: &Plan, entries: &[Entry]) -> Report {
-    let (timeline, mut report) = (Timeline::new(plan, entries), Report::default());
-    for check in [
-        delivery::check,
-        rooms::check,
-        components::check,
-        service::check,
-        status::check,
-        idle::check,
-    ] {
-        check(&timeline, &mut report);
+pub(super) fn check(plan: &Plan, history: &History) -> Result<Report> {
+    let stanzas = journeys::follow(plan, history)?;
+    let mut report = Report::new(plan, &stanzas);
+    safety::check(plan, history, &stanzas, &mut report);
+    health::check(plan, history, &stanzas, &mut report);
+    if let Some(row) = plan.row {
+        strict::check(row, plan, history, &stanzas, &mut report)?;
     }
-    report
+    Ok(report)
 }

@@ -1,117 +1,56 @@
-//! What the checks have verified, excused and found.
+//! What the checks have found.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
-pub(super) use switchyard_tests::ledger::Exemption;
-use switchyard_tests::ledger::Verdict;
+use super::journeys::Journey;
+use crate::campaign::plan::Plan;
+use crate::campaign::record::{Event, History};
 
-use crate::campaign::plan::SECOND;
-use crate::campaign::record::{Entry, Event, Session};
-
-/// How many violations of each kind are listed.
-const LISTED: usize = 3;
-
-/// Something that should not happen, unless the contract allows it.
-pub(super) struct Anomaly {
-    kind: &'static str,
-    at: Duration,
-    session: Option<Session>,
-    details: String,
-}
-
-impl Anomaly {
-    pub(super) fn new(kind: &'static str, at: Duration, details: impl fmt::Debug) -> Self {
-        Self {
-            kind,
-            at,
-            session: None,
-            details: format!("{details:?}"),
-        }
-    }
-
-    pub(super) fn of(self, session: Session) -> Self {
-        Self {
-            session: Some(session),
-            ..self
-        }
-    }
-}
-
-#[derive(Default)]
 pub(crate) struct Report {
-    verified: Vec<(&'static str, usize)>,
-    verdict: Verdict<Anomaly>,
+    pub(crate) summary: String,
+    /// The cases of each kind.
+    violations: BTreeMap<String, Vec<String>>,
 }
 
 impl Report {
-    /// Counts `anomaly` under the first exemption that applies, or else as a violation.
-    pub(super) fn judge(&mut self, anomaly: Anomaly, exemptions: &[Exemption]) {
-        self.verdict.judge(anomaly.kind, anomaly, exemptions);
+    pub(super) fn new(plan: &Plan, stanzas: &[Journey]) -> Self {
+        let bounced = stanzas.iter().filter(|it| !it.bounces.is_empty()).count();
+        let lost = stanzas.iter().filter(|it| it.is_lost()).count();
+        let faults = Vec::from_iter(plan.steps.iter().map(|it| (it.action, it.target)));
+        let sent = stanzas.len();
+        Self {
+            summary: format!("{faults:?}: {sent} stanzas, {bounced} bounced, {lost} lost"),
+            violations: BTreeMap::new(),
+        }
     }
 
-    /// Records how many cases passed without an exemption. Fewer than `minimum` fail the run.
-    pub(super) fn verified(&mut self, what: &'static str, count: usize, minimum: usize) {
-        self.verified.push((what, count));
-        if count < minimum {
-            self.judge(
-                Anomaly::new("checked too little", Duration::ZERO, (what, count)),
-                &[],
-            );
-        }
+    pub(super) fn fail(&mut self, kind: impl Into<String>, case: impl fmt::Debug) {
+        let cases = self.violations.entry(kind.into()).or_default();
+        cases.push(format!("{case:?}"));
     }
 
     pub(crate) fn has_passed(&self) -> bool {
-        self.verdict.violations().is_empty()
+        self.violations.is_empty()
     }
 
-    /// The violations, and the history. It has only the traffic around the first violation.
-    pub(crate) fn explain(&self, entries: &[Entry]) -> String {
+    /// The first and the last case of each violation, and the events of the deployment.
+    pub(crate) fn explain(&self, history: &History) -> String {
         let mut lines = Vec::new();
-        for (kind, all) in self.verdict.violations() {
-            for Anomaly { at, details, .. } in all.iter().take(LISTED) {
-                lines.push(format!(
-                    "violation: {kind} (1 of {}) at {at:.3?}: {details}",
-                    all.len()
-                ));
-            }
+        for (kind, cases) in &self.violations {
+            lines.push(format!("violation: {kind} ({} cases)", cases.len()));
+            let shown = cases.first().into_iter().chain(cases[1..].last());
+            lines.extend(shown.map(|case| format!("    {case}")));
         }
-        let of_users = self
-            .verdict
-            .violations()
-            .values()
-            .flatten()
-            .filter(|anomaly| anomaly.session.is_some());
-        let first = of_users.min_by_key(|anomaly| anomaly.at);
-        let mut states = BTreeMap::new();
-        for (at, event) in entries {
-            let is_shown = match event {
-                Event::Status { node, state, .. } => states.insert(node, state) != Some(state),
-                _ if event.session().is_none() => true,
-                Event::Sent(..)
-                | Event::Arrived(..)
-                | Event::Bounced(..)
-                | Event::Discarded(..) => first.is_some_and(|first| {
-                    first.session == event.session() && at.abs_diff(first.at) < 2 * SECOND
-                }),
-                _ => first.is_some_and(|first| first.session == event.session()),
-            };
-            if is_shown {
+        for (at, event) in &history.events {
+            use Event::{Admitted, Believes, Dismissed, FinalStatus, Status};
+            if !matches!(
+                event,
+                Believes(..) | Admitted(..) | Dismissed(..) | Status(_) | FinalStatus(_)
+            ) {
                 lines.push(format!("| {:7.3} {event:?}", at.as_secs_f64()));
             }
         }
         lines.join("\n")
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = self
-            .verified
-            .iter()
-            .map(|(what, count)| format!("{count} {what}"));
-        write!(out, "verified {}", counts.collect::<Vec<_>>().join(", "))?;
-        write!(out, "{}", self.verdict)
     }
 }

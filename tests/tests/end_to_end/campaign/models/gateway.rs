@@ -9,19 +9,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use switchyard_listener::internal::system::{self, OwnedWriteHalf};
-use switchyard_tests::Element;
+use switchyard_tests::{Element, simulation};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::stream::{MUC, POISON, Reader, bounce, log_in, reason, response};
-use crate::campaign::config::{DOMAIN, Port, SECRET, SERVED_HOST};
-use crate::campaign::plan::{Behaviour, Gateway, SECOND};
-use crate::campaign::record::{Event, Exit, Message, Place, Record, RunId, Session};
+use super::stream::{MUC, PING, POISON, Reader, bounce, keepalive, log_in, reason, response};
+use crate::campaign::config::{DOMAIN, Port, SECRET};
+use crate::campaign::plan::{Behaviour, Gateway, Plan, SECOND};
+use crate::campaign::record::{
+    Event, Host, Kind, Outcome, Party, Record, RunId, Sent, Session, number_in,
+};
 
 const DISCO: &str = "http://jabber.org/protocol/disco#info";
-const PING: &str = "urn:xmpp:ping";
-const SLOW_MESSAGE_TIME: Duration = Duration::from_millis(200);
-const BATCH_MESSAGE_TIME: Duration = Duration::from_millis(300);
+const SLOW_MESSAGE_TIME: Duration = Duration::from_millis(100);
+const BATCH_MESSAGE_TIME: Duration = Duration::from_millis(200);
 /// Without a connector, the gateway pings a node that has been silent for this long. It waits as
 /// long for the reply, and for its login.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -29,48 +30,69 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 struct Run {
     id: RunId,
     settings: Gateway,
+    /// From then on it is prompt.
+    healed: Duration,
     record: Record,
-    exit: Exit,
+    /// Why it has ended.
+    exit: String,
+    logins: u64,
     occupants: BTreeSet<Session>,
     /// Each with the time of its acceptance, and the occupant's address.
     joins: VecDeque<(Instant, Session, String)>,
     output: String,
-    /// The replies in `output`.
-    replies: Vec<Message>,
 }
 
-/// Connects to `node`, or else to the copy's connector, and returns when the stream ends.
-pub(crate) async fn run(settings: Gateway, copy: usize, node: Option<usize>, record: Record) {
+/// How a stream has ended, other than by an error.
+#[derive(PartialEq, Eq)]
+enum Exit {
+    Poisoned,
+    /// A connector wants it to log in again.
+    Reset,
+}
+
+/// Connects to `node`, or else to the copy's connector, and returns its exit code.
+pub(crate) async fn run(plan: Plan, copy: usize, node: Option<usize>, record: Record) -> u8 {
     let mut run = Run {
         id: RunId(system::process_id()),
-        settings,
+        settings: plan.gateway,
+        healed: plan.healed,
         record,
-        exit: Exit::Killed,
+        exit: "killed".to_owned(),
+        logins: 0,
         occupants: BTreeSet::new(),
         joins: VecDeque::new(),
         output: String::new(),
-        replies: Vec::new(),
     };
-    run.record.add(Event::Started { run: run.id, copy });
+    run.record.add(Event::Started(run.id, Host::Copy(copy)));
     let simulator = system::simulator().expect("a simulated process");
-    run.exit = tokio::select! {
+    // Half of the gateways report a crash in their exit status.
+    let crash_code = (plan.traffic.seed % 2) as u8;
+    let code;
+    (run.exit, code) = tokio::select! {
         biased;
-        () = poll_fn(|cx| simulator.poll_signal(Signal::TERM.as_raw(), cx)) => Exit::Terminated,
-        outcome = run.serve(copy, node) => {
-            outcome.unwrap_or_else(|error| Exit::Disconnected(error.to_string()))
+        () = poll_fn(|cx| simulator.poll_signal(Signal::TERM.as_raw(), cx)) => ("terminated".to_owned(), 0),
+        outcome = run.serve_until_poisoned(copy, node) => match outcome {
+            Ok(()) => ("poisoned".to_owned(), crash_code),
+            Err(error) => (error.to_string(), 0),
         }
     };
+    code
 }
 
-/// The message that `stanza` is, or that it bounces.
-fn message_in(stanza: &Element) -> Option<Message> {
-    Message::parse(
-        Session::parse(stanza.attribute("from"))?,
-        stanza.attribute("id"),
-    )
+fn is_from_user(stanza: &Element) -> bool {
+    number_in(stanza.attribute("id")).is_some() && stanza.stanza_error().is_none()
 }
 
 impl Run {
+    async fn serve_until_poisoned(&mut self, copy: usize, node: Option<usize>) -> Result<()> {
+        loop {
+            match self.serve(copy, node).await? {
+                Exit::Poisoned => return Ok(()),
+                Exit::Reset => ensure!(node.is_none(), "reset"),
+            }
+        }
+    }
+
     async fn serve(&mut self, copy: usize, node: Option<usize>) -> Result<Exit> {
         sleep(self.settings.start_time).await;
         let (mut reader, mut writer) = match node {
@@ -79,7 +101,11 @@ impl Run {
                 .context("the login timed out")??,
             None => log_in(Port::Connector.of(copy), DOMAIN, SECRET).await?,
         };
-        self.record.add(Event::Connected { run: self.id, node });
+        self.logins += 1;
+        if let Some(node) = node {
+            self.record.add(Event::CopyAttached(copy, node));
+        }
+        self.record.add(Event::Connected(self.id));
         sleep(self.settings.load_time).await;
         let mut has_pinged = false;
         loop {
@@ -93,10 +119,7 @@ impl Run {
             } else if next_join.is_none() && node.is_some() {
                 ensure!(!has_pinged, "the node is silent");
                 has_pinged = true;
-                self.output += &format!(
-                    "<iq from='{DOMAIN}' to='{SERVED_HOST}' id='keepalive' type='get'>\
-                     <ping xmlns='{PING}'/></iq>"
-                );
+                self.output += &keepalive(DOMAIN);
             }
             self.accept_joins();
             self.flush(&mut writer).await?;
@@ -110,36 +133,29 @@ impl Run {
         writer: &mut OwnedWriteHalf,
     ) -> Result<Option<Exit>> {
         let stanzas: Vec<_> = [first].into_iter().chain(reader.take_parsed()).collect();
-        let is_request =
-            |stanza: &Element| message_in(stanza).is_some_and(|message| !message.is_reply);
         stanzas
             .iter()
             .for_each(|stanza| self.record_arrival(stanza));
         let behaviour = self.settings.behaviour;
-        let message_time = match behaviour {
-            Behaviour::Slow => SLOW_MESSAGE_TIME,
-            Behaviour::Batching => BATCH_MESSAGE_TIME,
-            _ => Duration::ZERO,
-        };
-        let time = message_time * stanzas.iter().filter(|stanza| is_request(stanza)).count() as u32;
-        if time > SECOND {
-            self.record.add(Event::Busy(self.id, time));
-        }
         for stanza in &stanzas {
             let to = stanza.attribute("to");
             if to.starts_with(POISON) && matches!(stanza.attribute("type"), "" | "chat") {
                 if behaviour == Behaviour::CrashesAfterJoin {
                     self.write_presence(to, stanza.attribute("from"), "");
                     self.flush(writer).await?;
-                    self.record.add(Event::Crashing(self.id));
                     sleep(SECOND / 10).await;
                 }
                 return Ok(Some(Exit::Poisoned));
             }
-            if is_request(stanza) && !message_time.is_zero() {
-                sleep(message_time).await;
+            if is_from_user(stanza) && simulation::elapsed() < self.healed {
+                match behaviour {
+                    Behaviour::Slow => sleep(SLOW_MESSAGE_TIME).await,
+                    Behaviour::Batching => sleep(BATCH_MESSAGE_TIME).await,
+                    _ => {}
+                }
             }
             match (&*stanza.name, Session::parse(stanza.attribute("from"))) {
+                ("error", _) if stanza.child("reset").is_some() => return Ok(Some(Exit::Reset)),
                 ("error", _) => bail!(reason(stanza)),
                 ("iq", session) => self.handle_iq(stanza, session),
                 ("presence", Some(session)) => self.handle_presence(stanza, session),
@@ -155,23 +171,16 @@ impl Run {
     }
 
     fn record_arrival(&self, stanza: &Element) {
-        let Some(message) = message_in(stanza) else {
-            return;
-        };
-        match stanza.stanza_error() {
-            None => self
-                .record
-                .add(Event::Arrived(message, Place::Gateway(self.id))),
-            // The reply has reached the server, but its user is offline.
-            Some(("service-unavailable", _)) => {}
-            Some(_) => self.record.add(Event::Bounced(message, reason(stanza))),
+        // This error says that the reply has reached the server, but its user is offline.
+        if !matches!(
+            stanza.stanza_error(),
+            Some(("service-unavailable", "cancel"))
+        ) {
+            self.record.receive(stanza, Party::Gateway, self.id.0);
         }
     }
 
     async fn flush(&mut self, writer: &mut OwnedWriteHalf) -> Result<()> {
-        for reply in self.replies.drain(..) {
-            self.record.add(Event::Sent(reply, Place::Gateway(self.id)));
-        }
         Ok(writer
             .write_all(std::mem::take(&mut self.output).as_bytes())
             .await?)
@@ -219,27 +228,26 @@ impl Run {
     }
 
     fn handle_message(&mut self, stanza: &Element, session: Session) {
-        match (stanza.stanza_error(), message_in(stanza)) {
-            (Some(("service-unavailable", _)), _) => {
-                self.dismiss(session);
-            }
-            (None, Some(message)) if message.is_in_room && !self.occupants.contains(&session) => {
-                self.record.add(Event::Discarded(message, self.id));
-            }
-            (None, Some(message)) => {
-                let reply = Message {
-                    is_reply: true,
-                    ..message
-                };
-                let [from, to, kind] = ["to", "from", "type"].map(|name| stanza.attribute(name));
-                self.output += &format!(
-                    "<message from='{from}/friend' to='{to}' id='{}' type='{kind}'>\
-                     <body>hello</body></message>",
-                    reply.id()
-                );
-                self.replies.push(reply);
-            }
-            _ => {}
+        let [from, to, id, kind] = ["to", "from", "id", "type"].map(|name| stanza.attribute(name));
+        if let Some(("service-unavailable", _)) = stanza.stanza_error() {
+            self.dismiss(session);
+        } else if kind == "groupchat" && !self.occupants.contains(&session) {
+            self.record.settle(id, Outcome::Discarded);
+        } else if is_from_user(stanza) {
+            let id = self.record.send(Sent {
+                from: Party::Gateway,
+                to: Party::Server,
+                kind: match kind {
+                    "groupchat" => Kind::Groupchat,
+                    _ => Kind::Chat,
+                },
+                user: Some(session),
+                connection: u64::from(self.id.0) << 32 | self.logins,
+            });
+            self.output += &format!(
+                "<message from='{from}/friend' to='{to}' id='{id}' type='{kind}'>\
+                 <body>hello</body></message>"
+            );
         }
     }
 

@@ -1,14 +1,14 @@
 //! The programs around the cluster.
 
+pub(super) mod bots;
 pub(super) mod gateway;
 pub(super) mod other_team;
-pub(super) mod server;
 mod stream;
-mod users;
+pub(super) mod users;
 
 use switchyard_tests::simulation;
 
-/// The main function of a simulated process that does `work`.
-pub(super) fn main(work: impl Future<Output = ()> + Send + 'static) -> u8 {
-    simulation::block_on(async { tokio::spawn(work).await }).map_or(1, |()| 0)
+/// The main function of a simulated process that does `work`, which returns the exit code.
+pub(super) fn main(work: impl Future<Output = u8> + Send + 'static) -> u8 {
+    simulation::block_on(async { tokio::spawn(work).await }).unwrap_or(1)
 }

@@ -4,20 +4,18 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use switchyard_listener::internal::system::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
-use switchyard_tests::Element;
 use switchyard_tests::client::{self, AsyncReader};
-pub(super) use switchyard_tests::client::{HEADER, reason, response};
+pub(super) use switchyard_tests::client::{reason, response};
+
+use crate::campaign::config::SERVED_HOST;
+pub(super) use crate::uplink_acks::server::bounce;
 
 pub(super) const MUC: &str = "http://jabber.org/protocol/muc";
+pub(super) const PING: &str = "urn:xmpp:ping";
 /// The localpart of the address that a fragile gateway crashes on.
 pub(super) const POISON: &str = "poison";
 
 pub(super) type Reader = AsyncReader<OwnedReadHalf>;
-
-pub(super) fn split(socket: TcpStream) -> (Reader, OwnedWriteHalf) {
-    let (socket, writer) = socket.into_split();
-    (Reader::new(socket), writer)
-}
 
 pub(super) async fn log_in(
     address: SocketAddr,
@@ -28,11 +26,9 @@ pub(super) async fn log_in(
     client::log_in(socket.into_split(), domain, secret).await
 }
 
-pub(super) fn bounce(request: &Element, condition: &str) -> String {
-    let condition = format!("<{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/>");
-    response(
-        request,
-        "error",
-        &format!("<error type='cancel'>{condition}</error>"),
+/// A ping for the node that `domain` is connected to.
+pub(super) fn keepalive(domain: &str) -> String {
+    format!(
+        "<iq from='{domain}' to='{SERVED_HOST}' id='keepalive' type='get'><ping xmlns='{PING}'/></iq>"
     )
 }

@@ -1,17 +1,25 @@
-//! The server's users and their clients. Each user has one room, and one contact at the gateway.
+//! The server's process, with its users and their clients. Each user has one room, and one contact at the gateway.
 
 use std::iter;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
+use switchyard_listener::internal::system::TcpListener;
 use switchyard_tests::{Element, simulation};
+use tokio::time::sleep;
 
-use super::stream::{MUC, POISON, reason};
-use crate::campaign::config::DOMAIN;
-use crate::campaign::plan::{Behaviour, JOIN_TIMEOUT, Plan, TRAFFIC_START, Traffic, millis};
-use crate::campaign::record::{Belief, Event, Message, Place, Record, Session, Uplink};
+use super::stream::{MUC, POISON};
+use crate::campaign::config::{DOMAIN, Port, SECRET};
+use crate::campaign::plan::{Behaviour, Plan, TRAFFIC_START, Traffic, millis};
+use crate::campaign::record::{Belief, Event, Host, Kind, Outcome, Party, Record, Sent, Session};
+use crate::uplink_acks::server::{self, Settings, Stanza};
 
 const BURST: usize = 50;
+/// The users can act at this interval. The module asks for an acknowledgement at every fifth.
+const INTERVAL: Duration = Duration::from_millis(50);
+/// A client repeats a join that has had no response for this long.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
@@ -38,15 +46,47 @@ struct User {
     sent: usize,
 }
 
-pub(super) struct Users {
+struct Users {
     users: Vec<User>,
     traffic: Traffic,
+    /// Users join and leave until then, so that their rooms are settled when the run ends.
+    last_visit: Duration,
+    nodes: usize,
+    /// Changes whenever the server's connections do.
+    connection: u64,
     rng: Rng,
     record: Record,
 }
 
+/// `login` counts the server's earlier starts.
+pub(crate) async fn run(plan: Plan, login: usize, record: Record) -> u8 {
+    let listener = TcpListener::bind(Port::Server.of(0)).await;
+    let settings = Settings {
+        domain: DOMAIN,
+        secret: SECRET,
+        conflict: plan.setup.conflict,
+        has_module: plan.setup.has_module,
+    };
+    let users = Users::new(&plan, login, record);
+    let server = server::start(listener.expect("the port is free"), settings, users);
+    let mut ticks = 0;
+    loop {
+        sleep(INTERVAL).await;
+        let mut server = server.lock();
+        ticks += 1;
+        if ticks % 5 == 0 {
+            server.request_ack();
+        }
+        if simulation::elapsed() < plan.traffic_end() {
+            for stanza in server.users.act() {
+                server.send(stanza);
+            }
+        }
+    }
+}
+
 impl Users {
-    pub(super) fn new(plan: &Plan, login: usize, record: Record) -> Self {
+    fn new(plan: &Plan, login: usize, record: Record) -> Self {
         let (mut traffic, now) = (plan.traffic, simulation::elapsed());
         traffic.burst.take_if(|time| *time < now);
         traffic.poison.take_if(|time| *time < now);
@@ -62,8 +102,8 @@ impl Users {
         let start = now.max(TRAFFIC_START);
         let users = roles.enumerate().map(|(user, role)| {
             let acts_at = match role {
-                Role::Talker | Role::Crowd => start + millis(&mut rng, 0..3000),
-                Role::Visitor => start + millis(&mut rng, 0..30_000),
+                Role::Talker | Role::Crowd => start + millis(&mut rng, 0..2000),
+                Role::Visitor => start + millis(&mut rng, 0..20_000),
                 Role::PoisonMessage | Role::PoisonJoin => traffic.poison.unwrap_or_default(),
             };
             User {
@@ -72,7 +112,7 @@ impl Users {
                 record: record.clone(),
                 belief: Belief::Offline,
                 joined_at: Duration::ZERO,
-                leaves_at: acts_at + millis(&mut rng, 3000..50_000),
+                leaves_at: acts_at + millis(&mut rng, 3000..30_000),
                 acts_at,
                 sent: 0,
             }
@@ -80,75 +120,100 @@ impl Users {
         Self {
             users: users.collect(),
             traffic,
+            last_visit: plan.healthy,
+            nodes: plan.setup.nodes,
+            connection: 0,
             rng,
             record,
         }
     }
 
-    /// Returns what the users send now. Without an uplink, the server bounces it.
-    pub(super) fn act(&mut self, uplink: Option<Uplink>) -> String {
-        let (now, mut output) = (simulation::elapsed(), String::new());
-        if now >= self.traffic.end {
-            return output;
-        }
+    /// Returns what the users send now.
+    fn act(&mut self) -> Vec<Stanza> {
+        let (now, mut output) = (simulation::elapsed(), Vec::new());
         if self.traffic.burst.take_if(|time| *time <= now).is_some() {
-            output.extend((0..BURST).map(|_| self.users[0].write(false, uplink)));
+            output.extend((0..BURST).map(|_| self.users[0].write(Kind::Chat, self.connection)));
         }
         for user in self.users.iter_mut().filter(|user| user.acts_at <= now) {
-            user.acts_at = now + millis(&mut self.rng, 500..2500);
-            output += &user.act(now, uplink);
+            user.acts_at = now + millis(&mut self.rng, 300..1200);
+            if user.role == Role::Talker || now < self.last_visit {
+                output.extend(user.act(now, self.connection));
+            }
         }
         output
     }
 
-    /// Returns false if the recipient is not online.
-    pub(super) fn receive(&mut self, stanza: &Element, uplink: Uplink) -> bool {
-        let Some(session) = Session::parse(stanza.attribute("to")) else {
-            return false;
-        };
-        if let Some(message) = Message::parse(session, stanza.attribute("id")) {
-            self.record.add(match stanza.attribute("type") {
-                "error" => Event::Bounced(message, reason(stanza)),
-                _ => Event::Arrived(message, Place::Server(Some(uplink))),
-            });
-        }
-        let Some(user) = self.users.iter_mut().find(|user| user.session == session) else {
+    fn user(&mut self, jid: &str) -> Option<&mut User> {
+        let session = Session::parse(jid)?;
+        self.users.iter_mut().find(|user| user.session == session)
+    }
+}
+
+impl server::Users for Users {
+    fn receive(&mut self, stanza: &Element) -> bool {
+        self.record.receive(stanza, Party::Server, 0);
+        let Some(user) = self.user(stanza.attribute("to")) else {
             return false;
         };
         if stanza.name == "presence" && stanza.attribute("from") == user.occupant() {
             match (stanza.attribute("type"), user.belief) {
                 ("", Belief::Joining) => user.believe(Belief::Inside),
-                ("error", Belief::Joining) | ("unavailable", Belief::Joining | Belief::Inside) => {
-                    user.believe(Belief::Removed)
-                }
+                ("error" | "unavailable", Belief::Joining) => user.believe(Belief::Refused),
+                ("unavailable", Belief::Inside) => user.believe(Belief::Removed),
                 _ => {}
             }
         }
         true
     }
+
+    fn bounce(&mut self, stanza: &Stanza) {
+        let outcome = Outcome::Bounced {
+            by: Party::Server,
+            error: "wait remote-server-timeout: from the server itself".to_owned(),
+        };
+        self.record.settle(&stanza.id, outcome);
+        if let Some(user) = self.user(&stanza.from)
+            && (stanza.name, user.belief) == ("presence", Belief::Joining)
+        {
+            user.believe(Belief::Refused);
+        }
+    }
+
+    fn connections_changed(&mut self, peer: Option<SocketAddr>) {
+        self.connection += 1;
+        // The socket has no machine if the node has given it up already.
+        let machine = peer.and_then(|peer| simulation::network().machine_at(peer));
+        let is_peer = |node: &usize| Some(Host::Node(*node).machine().id()) == machine;
+        if let Some(node) = (0..self.nodes).find(is_peer) {
+            self.record.add(Event::Attached(Party::Server, node));
+        }
+    }
 }
 
 impl User {
-    fn act(&mut self, now: Duration, uplink: Option<Uplink>) -> String {
+    fn act(&mut self, now: Duration, connection: u64) -> Option<Stanza> {
         let needs_join = match self.belief {
             Belief::Inside => false,
             Belief::Joining => now >= self.joined_at + JOIN_TIMEOUT,
             _ => true,
         };
         let is_inside = self.belief == Belief::Inside;
-        let last_output = match self.role {
-            Role::PoisonMessage => self.write(false, uplink),
-            Role::PoisonJoin => self.join(now, uplink),
+        let last_stanza = match self.role {
+            Role::PoisonMessage => self.write(Kind::Chat, connection),
+            Role::PoisonJoin => self.join(now),
             Role::Visitor if is_inside && now >= self.leaves_at => {
-                self.believe(Belief::Left(uplink));
-                self.presence(" type='unavailable'", "")
+                self.believe(Belief::Left);
+                self.presence("unavailable", String::new())
             }
-            _ if needs_join => return self.join(now, uplink),
-            Role::Talker => return self.write(is_inside && self.sent % 2 == 1, uplink),
-            Role::Visitor | Role::Crowd => return String::new(),
+            _ if needs_join => return Some(self.join(now)),
+            Role::Talker if is_inside && self.sent % 2 == 1 => {
+                return Some(self.write(Kind::Groupchat, connection));
+            }
+            Role::Talker => return Some(self.write(Kind::Chat, connection)),
+            Role::Visitor | Role::Crowd => return None,
         };
         self.acts_at = Duration::MAX;
-        last_output
+        Some(last_stanza)
     }
 
     fn believe(&mut self, belief: Belief) {
@@ -173,43 +238,46 @@ impl User {
         )
     }
 
-    fn presence(&self, attributes: &str, content: &str) -> String {
-        let (from, to) = (self.session.jid(), self.occupant());
-        format!("<presence from='{from}' to='{to}'{attributes}>{content}</presence>")
+    fn presence(&self, kind: &'static str, content: String) -> Stanza {
+        Stanza {
+            name: "presence",
+            from: self.session.jid(),
+            to: self.occupant(),
+            id: String::new(),
+            kind,
+            content,
+        }
     }
 
-    fn join(&mut self, now: Duration, uplink: Option<Uplink>) -> String {
+    fn join(&mut self, now: Duration) -> Stanza {
         self.joined_at = now;
         self.believe(Belief::Joining);
-        if uplink.is_none() {
-            self.believe(Belief::Removed);
-        }
         let status = "x".repeat(if self.role == Role::Crowd { 7000 } else { 1 });
-        self.presence("", &format!("<status>{status}</status><x xmlns='{MUC}'/>"))
+        self.presence("", format!("<status>{status}</status><x xmlns='{MUC}'/>"))
     }
 
-    fn write(&mut self, is_in_room: bool, uplink: Option<Uplink>) -> String {
+    fn write(&mut self, kind: Kind, connection: u64) -> Stanza {
         self.sent += 1;
-        let message = Message {
-            session: self.session,
-            is_in_room,
-            is_reply: false,
-            number: self.sent,
-        };
-        self.record.add(Event::Sent(message, Place::Server(uplink)));
-        if uplink.is_none() {
-            self.record
-                .add(Event::Bounced(message, "Component unavailable".to_owned()));
-        }
+        let id = self.record.send(Sent {
+            from: Party::Server,
+            to: Party::Gateway,
+            kind,
+            user: Some(self.session),
+            connection,
+        });
         let (kind, to) = match self.role {
-            _ if is_in_room => ("groupchat", self.room()),
+            _ if kind == Kind::Groupchat => ("groupchat", self.room()),
             Role::PoisonMessage => ("chat", format!("{POISON}@{DOMAIN}")),
             _ => ("chat", format!("contact@{DOMAIN}")),
         };
-        let (from, id) = (self.session.jid(), message.id());
-        format!(
-            "<message from='{from}' to='{to}' id='{id}' type='{kind}'><body>hi</body></message>"
-        )
+        Stanza {
+            name: "message",
+            from: self.session.jid(),
+            to,
+            id,
+            kind,
+            content: "<body>hi</body>".to_owned(),
+        }
     }
 }
 
