@@ -1,6 +1,10 @@
 //! Acknowledges the server's stanzas to `deploy/prosody/mod_switchyard.lua` (contract U15), which
 //! describes the protocol.
 
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::timers::OWN_STALL;
 use crate::wire::{Responder, RouteSession, SM, ack_element};
 use crate::xmpp::{Stanza, StanzaKind, Tree};
 
@@ -34,14 +38,31 @@ pub(super) struct InputAcks {
     responder: Responder,
     /// Stanzas that the server has sent, modulo 2³².
     received: u32,
+    /// Cancelled before [`RELEASE`] is written.
+    released: CancellationToken,
+    pub(super) idle_since: Option<Instant>,
+    /// The server has bounced the remaining input, or has sent it to another connection.
+    pub(super) is_outdated: bool,
 }
 
 impl InputAcks {
-    pub(super) const fn new(responder: Responder) -> Self {
+    pub(super) const fn new(responder: Responder, released: CancellationToken) -> Self {
         Self {
             responder,
             received: 0,
+            released,
+            idle_since: None,
+            is_outdated: false,
         }
+    }
+
+    /// A node that was frozen finds old input on a connection that the server has ended meanwhile.
+    pub(super) fn check_server(&mut self, is_hung_up: impl FnOnce() -> bool) {
+        let may_be_old = self
+            .idle_since
+            .take()
+            .is_some_and(|at| at.elapsed() > OWN_STALL);
+        self.is_outdated |= may_be_old && !self.released.is_cancelled() && is_hung_up();
     }
 
     pub(super) const fn note_stanza(&mut self) {

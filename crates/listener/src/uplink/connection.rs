@@ -237,7 +237,8 @@ impl HostStream {
         let (probes, mut acks) = (self.probes.as_ref(), AckTracker::dialled(&writing));
         acks.prober = probes.map(Probes::prober);
         acks.responder = self.is_acknowledged.then(Responder::new);
-        let input_acks = acks.responder.clone().map(InputAcks::new);
+        let input_acks =
+            (acks.responder.clone()).map(|it| InputAcks::new(it, self.read_only.trigger.clone()));
         let (keeps_silent, reports) = (self.silence.is_some(), self.silence.unwrap_or_default());
         let tcp = probes.and_then(|_| with_tcp(&writing, |tcp| tcp.duplicate().ok()));
         let writer = Writer {

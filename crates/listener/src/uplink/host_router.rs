@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
 
 use super::acks::{self, InputAcks};
 use super::fault::{HostEnd, HostFault};
@@ -62,7 +63,8 @@ impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
 
     fn is_for_stream(&mut self, buffer: &[u8], element: &Stanza) -> bool {
         element.is_stream_error()
-            || self.acks.is_some() && acks::is_request(buffer, element)
+            || (self.acks.as_ref())
+                .is_some_and(|it| it.is_outdated || acks::is_request(buffer, element))
             || self
                 .probes
                 .as_ref()
@@ -75,12 +77,27 @@ impl<S: HostRouter> StreamHandler for UplinkHandler<S> {
         }
     }
 
+    fn check_peer(&mut self, is_hung_up: impl FnOnce() -> bool) {
+        if let Some(acks) = &mut self.acks {
+            acks.check_server(is_hung_up);
+        }
+    }
+
+    fn note_idle(&mut self) {
+        if let Some(acks) = &mut self.acks {
+            acks.idle_since.get_or_insert_with(Instant::now);
+        }
+    }
+
     fn handle_element(
         &mut self,
         framer: &Framer,
         buffer: &[u8],
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
+        if self.acks.as_ref().is_some_and(|it| it.is_outdated) && !element.is_stream_error() {
+            return ControlFlow::Continue(());
+        }
         if let Some(input) = &self.acks
             && acks::is_request(buffer, element)
         {

@@ -34,6 +34,10 @@ pub(crate) trait StreamHandler: Send {
         false
     }
 
+    /// Follows [`Self::note_input`]. `is_hung_up` asks the kernel whether the peer has closed the
+    /// connection behind that input.
+    fn check_peer(&mut self, _is_hung_up: impl FnOnce() -> bool) {}
+
     /// All input has been handled, and the socket has no more.
     fn note_idle(&mut self) {}
 

@@ -172,6 +172,14 @@ pub(crate) fn is_reset(half: &ReadHalf) -> bool {
     }
 }
 
+/// Like [`is_hung_up`], for a reader.
+pub(super) fn has_peer_closed(half: &ReadHalf) -> bool {
+    match half {
+        Either::Left(half) => half.socket().is_hung_up(),
+        Either::Right(half) => half.ask_tcp(|tcp| tcp.is_hung_up()),
+    }
+}
+
 /// Whether input has arrived that is not read yet.
 pub(super) fn has_input(half: &ReadHalf) -> bool {
     match half {

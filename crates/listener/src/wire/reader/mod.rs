@@ -21,7 +21,7 @@ use self::partial::PartialStanza;
 use super::handler::{ReadEnd, RouteSession, StreamHandler};
 use super::read_buffer::ReadBuffer;
 use super::shaper::Shaper;
-use super::transport::{ReadHalf, has_input, is_reset};
+use super::transport::{ReadHalf, has_input, has_peer_closed, is_reset};
 use crate::guard::{FairShare, is_turn_over};
 use crate::meter::BlockReason;
 use crate::outbox::{Outbox, Share};
@@ -230,6 +230,7 @@ impl<H: StreamHandler> Reader<H> {
             if self.handler.note_input() && is_reset(&self.socket) {
                 return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
             }
+            self.handler.check_peer(|| has_peer_closed(&self.socket));
             self.route_rewritten().await;
             let outcome = match self.skip() {
                 ControlFlow::Continue(true) => self.route_buffered().await,
