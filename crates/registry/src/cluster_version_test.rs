@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::cluster::SubmitError;
 use crate::pb::peer as pb;
 use crate::raft::RaftMember;
 use crate::registry_test::{config, registration};
 use crate::table::{RowChange, RowChanges, TableCommand};
-use crate::{ClusterVersion, DomainKey, Incarnation, Name, NodeId, Placement, Policy, Registry};
+use crate::{ClusterVersion, DomainKey, Incarnation, NodeId, Placement, Policy, Registry};
 
 const PEER: NodeId = NodeId(2);
 const TIMEOUT: Duration = Duration::from_secs(30);

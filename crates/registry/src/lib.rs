@@ -59,7 +59,7 @@ mod tasks;
 pub mod timers;
 
 pub use caller::{Caller, certificate_has_name};
-pub use cluster::{Drain, Fitness, NoQuorum, NodeFault, RaftStatus};
+pub use cluster::{Drain, Fitness, NoQuorum, NodeFault, OldRelease, RaftStatus};
 pub use cluster_version::ClusterVersion;
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};

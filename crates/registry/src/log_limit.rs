@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// Limits a log message that remote clients can trigger to one per interval.
 #[derive(Debug, Default)]
-pub struct LogLimit {
+pub(crate) struct LogLimit {
     state: Mutex<State>,
 }
 
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 impl LogLimit {
     /// Returns the number of messages suppressed since the last one, or `None` to suppress this
     /// one.
-    pub fn admit(&self) -> Option<u64> {
+    pub(crate) fn admit(&self) -> Option<u64> {
         let mut state = self.state.lock();
         if state.last.is_some_and(|last| last.elapsed() < INTERVAL) {
             state.suppressed += 1;

@@ -98,7 +98,7 @@ impl fmt::Display for LogEntry {
 impl SteppedReplica {
     /// A process of `node` that starts with `table`.
     pub fn new(node: NodeId, table: RegistryTable) -> Self {
-        let mut desired = DesiredRows::new(node, BTreeSet::new());
+        let desired = DesiredRows::new(node, BTreeSet::new());
         Self {
             table,
             node,

@@ -209,9 +209,12 @@ mod tests {
         shaper.charge(1_000_000);
         let change = async {
             sleep(Duration::from_secs(10)).await;
-            let mut config = ListenerConfig::clone(&listener.load());
+            let mut config = ListenerConfig::clone(&listener.current());
             config.max_rate = None;
-            listener.replace(config);
+            listener.publish(crate::settings::SettingsSnapshot::new(
+                Arc::new(config),
+                Arc::default(),
+            ));
         };
         tokio::join!(shaper.pause(&metrics), change);
         assert!(metrics.paused_time() <= Duration::from_secs(12));

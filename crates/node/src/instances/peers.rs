@@ -11,7 +11,7 @@ use switchyard_listener::system::is_refused;
 use switchyard_registry::{DomainKey, Name, NodeId, Registration, Registry};
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::lifecycle::NodeHealth;
 use super::view::ClusterView;

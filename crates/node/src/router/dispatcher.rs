@@ -348,7 +348,7 @@ impl Dispatcher {
                 continue;
             }
             if batch.delivery.is_reply() {
-                batch.envelope.stream = outbox.and_then(InstanceStreamId::of_resumable);
+                batch.envelope.stream = InstanceStreamId::of_resumable(outbox);
                 self.take_back(batch, None);
             } else if locals.is_overtaken(batch.envelope.to.as_str(), &batch.delivery) {
                 self.bounce(&batch.delivery, ReturnReason::Lost.into());
@@ -360,10 +360,10 @@ impl Dispatcher {
 
     /// An instance with `rejoin` can also have newer stanzas of these conversations that this node has
     /// [adopted](Self::adopt), because they came in one batch with a stanza that waited.
-    fn note_handed_back(&self, delivery: &Delivery, outbox: Option<&Outbox>) {
-        let Some(outbox) = outbox.filter(|it| it.instance_options().rejoin) else {
+    fn note_handed_back(&self, delivery: &Delivery, outbox: &Outbox) {
+        if !outbox.instance_options().rejoin {
             return;
-        };
+        }
         let stanzas = stanzas_in(&delivery.bytes);
         let to = stanzas.first().map(|it| it.recipient_in(&delivery.bytes));
         if let Some(Ok(to)) = to.map(jid::prepared_domain)

@@ -22,7 +22,6 @@ use crate::instances::{
 use crate::peer::{
     DeliveryOutcome, Destination, LinkBatch, LinkPeer, LocalDelivery, ReturnReason, ReturnSink,
 };
-use crate::stanzas::FramedDelivery;
 use crate::task::spawn;
 use crate::telemetry::trace::{TraceAction, TraceEvent};
 use crate::timers::REPLY_HOLD;

@@ -30,7 +30,6 @@ use super::lease;
 use super::loop_check;
 use super::machine::{
     Epoch, StatusChange, UplinkCommand, UplinkEvent, UplinkFailure, UplinkMachine, UplinkRecord,
-    UplinkView,
 };
 use super::overlap;
 use super::rows::{self, OwnedRow, UplinkRows};

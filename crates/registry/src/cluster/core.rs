@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::error::{ClientWriteError, ForwardToLeader, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 use tonic::Status;
@@ -311,8 +311,10 @@ impl Core {
     }
 
     /// Appends `batch` to the log as leader. Returns its log index once it is committed.
-    pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, AppendError> {
-        self.check_disk().map_err(|_| AppendError::NotLeading)?;
+    pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, RaftWriteError> {
+        if self.check_disk().is_err() {
+            return Err(RaftError::APIError(ForwardToLeader::empty().into()));
+        }
         let _shared = self.writes.read().await;
         let written = self.raft.client_write(batch).await;
         Ok(written?.log_id.index)
@@ -331,24 +333,6 @@ pub(crate) fn not_the_leader() -> Status {
 
 /// openraft's error for a failed write.
 pub(crate) type RaftWriteError = RaftError<u64, ClientWriteError<u64, RaftMember>>;
-
-/// Why the leader did not append a batch to the log.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum AppendError {
-    #[error("this node does not lead the cluster")]
-    NotLeading,
-    #[error(transparent)]
-    Raft(#[from] RaftWriteError),
-}
-
-impl From<AppendError> for Status {
-    fn from(error: AppendError) -> Self {
-        match error {
-            AppendError::NotLeading => not_the_leader(),
-            AppendError::Raft(error) => write_status(error),
-        }
-    }
-}
 
 /// Converts a failed write to a gRPC status.
 pub(crate) fn write_status(error: RaftWriteError) -> Status {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::core::{AppendError, Core, Leader, not_the_leader};
+use super::core::{Core, Leader, not_the_leader, write_status};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
 use crate::table::CommandBatch;
@@ -167,10 +167,10 @@ impl Core {
         match timeout(limit, self.write(batch.clone())).await {
             Err(_) => Err(RequestFailure::Retryable("commit timed out".to_owned())),
             Ok(Ok(index)) => Ok(index),
-            Ok(Err(AppendError::Raft(RaftError::Fatal(fatal)))) => Err(RequestFailure::Permanent(
+            Ok(Err(RaftError::Fatal(fatal))) => Err(RequestFailure::Permanent(
                 SubmitError::Stopped(fatal.to_string()),
             )),
-            Ok(Err(error)) => Err(Status::from(error).into()),
+            Ok(Err(error)) => Err(write_status(error).into()),
         }
     }
 

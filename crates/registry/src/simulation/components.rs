@@ -219,7 +219,7 @@ async fn read(node: Rc<Node>, registry: Registry, mut rng: SeededRng) {
 
 fn holders(registry: &Registry, at: usize) -> Vec<(NodeId, RegistrationId)> {
     let routes = registry.routes().lookup(domain(at).as_str());
-    let routes = routes.as_deref().unwrap_or_default();
+    let routes = routes.unwrap_or_default();
     let holders = routes.iter().map(|route| (route.node, route.id));
     holders.collect()
 }

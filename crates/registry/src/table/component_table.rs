@@ -11,8 +11,8 @@ use super::delta::{Delta, FullRow, IncarnationEnd, NodeInfo, TableChange};
 use super::precedence::Precedence;
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
 use crate::{
-    ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Placement, Policy,
-    RegisteredInstance, Registration, RegistrationId,
+    ConnectionKey, DomainKey, Incarnation, InstanceRole, NodeId, Policy, RegisteredInstance,
+    Registration, RegistrationId,
 };
 
 const fn precedence(row: &ComponentRow) -> Precedence {

@@ -187,7 +187,7 @@ impl Node {
 
     pub(crate) fn holders(&self, domain: &str) -> Vec<NodeId> {
         let routes = self.registry.routes().lookup(domain);
-        let routes = routes.as_deref().unwrap_or_default();
+        let routes = routes.unwrap_or_default();
         routes.iter().map(|route| route.node).collect()
     }
 

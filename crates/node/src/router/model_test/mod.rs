@@ -148,7 +148,7 @@ fn outranks(policy: Policy, stanza: &StanzaRecord, a: &SimInstance, b: &SimInsta
     let domain = Domain::prepare(SHARED).unwrap();
     let StanzaRecord { user, sender, .. } = stanza;
     let (from, to) = (format!("{user}@s{sender}.test"), format!("{user}@{SHARED}"));
-    let selector = Selector::new(&domain, &[candidate(a), candidate(b)], None, true).unwrap();
+    let selector = Selector::new(&domain, &[candidate(a), candidate(b)], None).unwrap();
     a.rank.order != b.rank.order
         && (policy == Policy::Standby || a.rank.slot != b.rank.slot)
         && selector.for_pair(&domain, from.as_bytes(), to.as_bytes()) == 0

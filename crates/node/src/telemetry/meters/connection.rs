@@ -207,6 +207,15 @@ impl Observer for ConnectionObserver {
                 error: condition.to_string(),
                 ..self.event(TraceAction::Dropped, "it ends the stream of")
             });
+    }
+
+    fn closed(&self, peer: SocketAddr, why: &str, is_hung: bool, at: SystemTime) {
+        self.sinks.departures.lock().add(Departure {
+            name: self.name.clone(),
+            peer,
+            at: Instant::now(),
+            why: printable(why, MAX_REASON_CHARS),
+        });
         let kind = match is_hung {
             true => EventKind::Hung,
             false => EventKind::Disconnected,

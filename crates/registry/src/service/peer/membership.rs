@@ -10,7 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::gate::PeerGate;
 use crate::caller::Caller;
-use crate::cluster::{Core, Leader, ReadCoalescer, not_the_leader, proof_of_leadership};
+use crate::cluster::{
+    Core, Leader, ReadCoalescer, not_the_leader, proof_of_leadership, write_status,
+};
 use crate::incarnation::restart_leases;
 use crate::joining::{find_occupant, is_member};
 use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
@@ -270,7 +272,7 @@ impl membership_server::Membership for MembershipService {
             let checked = self.core.check_release(from).await;
             checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
-        let written = self.core.write(batch).await;
+        let written = self.core.write(batch).await.map_err(write_status);
         Ok(Response::new(pb::ProposeResponse { index: written? }))
     }
 
