@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::error::{ClientWriteError, ForwardToLeader, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 use tonic::Status;
@@ -306,11 +306,13 @@ impl Core {
     }
 
     /// Appends `batch` to the log as leader. Returns its log index once it is committed.
-    pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, Status> {
-        self.check_disk().map_err(|_| not_the_leader())?;
+    pub(crate) async fn write(&self, batch: CommandBatch) -> Result<u64, RaftWriteError> {
+        if self.check_disk().is_err() {
+            return Err(RaftError::APIError(ForwardToLeader::empty().into()));
+        }
         let _shared = self.writes.read().await;
         let written = self.raft.client_write(batch).await;
-        Ok(written.map_err(write_status)?.log_id.index)
+        Ok(written?.log_id.index)
     }
 
     /// The id of this node's cluster, once it belongs to one.

@@ -153,7 +153,7 @@ impl HoldClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::leader::LeaseTable;
+    use crate::leader::lease::LeaseTable;
     use crate::table::succession_test::{World, plain};
     use crate::{Hold, Policy, Succession};
 
