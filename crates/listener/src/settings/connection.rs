@@ -31,7 +31,9 @@ impl ConnectionSettings {
         })
     }
 
-    /// The current settings of `listener` for `component`.
+    /// The current settings of `listener` for `component`. A connection resolves them when its header
+    /// names a domain, because the response announces limits. It does so again after the handshake,
+    /// when the node knows what the others declare.
     pub(crate) fn resolve(listener: &Arc<LiveConfig>, component: &Component) -> Arc<Self> {
         Arc::new(Self {
             listener: Arc::clone(listener),

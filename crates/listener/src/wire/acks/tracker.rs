@@ -21,6 +21,7 @@ use crate::timers::{TCP_SAMPLE_INTERVAL, TCP_SILENCE};
 use crate::wire::transport::{WriteHalf, socket_bytes_written, with_tcp};
 
 /// The interval while a sender [waits](Ledger::is_awaited). It grows if the peer makes no progress.
+/// It is short because a failure before the acknowledgement bounces stanzas that have arrived.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_BYTES: usize = 256 * 1024;
 

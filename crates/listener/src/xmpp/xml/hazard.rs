@@ -2,12 +2,13 @@
 
 /// Why a well-formed stanza is not forwarded: a common parser would misread it or close its stream
 /// (contract G2), or rewriting would enlarge it too much (contract G3). `docs/reference/limits.md`
-/// lists the parsers.
+/// lists what users notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hazard {
     /// It is nested too deeply for a receiver to echo it inside other elements.
     Deep,
-    /// A name has a character that only the fifth edition of XML 1.0 allows.
+    /// A name has a character that only the fifth edition of XML 1.0 allows. Prosody and ejabberd
+    /// end their streams on it.
     FifthEditionName,
     /// An attribute or prefix on its start tag is named `from`, apart from a prefix or letter case.
     LikeFrom,
@@ -36,7 +37,8 @@ pub(crate) enum Hazard {
     DuplicateInContent,
 }
 
-/// Longest attribute value that is forwarded, in bytes as written.
+/// Longest attribute value that a `strict` listener forwards, in bytes as written. rxml closes its
+/// stream on a longer one.
 pub(crate) const MAX_VALUE: usize = 8192;
 
 /// The length of `<message to='a' from='b'/>`: nothing shorter is ever delivered.
@@ -50,7 +52,7 @@ pub(super) fn max_growth(len: usize) -> usize {
 
 impl Hazard {
     /// The hazard of an extra attribute or declared prefix on the stanza whose local name is
-    /// `local`. Many parsers compare only local names; Go's lists declarations among the
+    /// `local`. StAX and dom4j compare only local names; Go's parser lists declarations among the
     /// attributes, and PHP's ignores case.
     #[inline]
     pub(super) fn of_name(local: &[u8]) -> Option<Self> {
