@@ -1,4 +1,10 @@
+# "helm get values RELEASE --output yaml" prints a release's values. When pods restart, each takes a minute or two to rejoin.
+# With "helm template" or Argo CD, the chart generates no credentials: set cluster.founders and cluster.secretNames.
+
 # Change it with "helm upgrade", not "kubectl scale", which issues no certificates.
+# To remove a node, lower it by one, run "switchyard cluster remove POD", and delete the volume claim. Keep all initial
+# members, and at least three nodes. To reuse a removed name, run "switchyard cluster add POD ADDRESS" with the new pod's
+# cluster.advertise while it waits.
 replicaCount: 3
 
 # Made by deploy/build-image. Push it to a registry of yours.
@@ -31,9 +37,13 @@ cluster:
   #   certificates  a certificate for each node; every pod mounts the keys of all nodes, and connectors get no TLS port
   #   both          the step between the two for a running cluster
   # By default "secret", unless the release already has certificates or existingSecret names some.
+  # To move from certificates to a secret, upgrade with "both" and wait for the rollout. Then upgrade with "secret", and
+  # without existingSecret.
   auth: ""
   # For "secret": a Secret with the key "secret", of at least 32 characters, or [new, old] during a rotation.
   # Without one the chart makes NAME-cluster, and "helm upgrade" keeps it.
+  # To rotate it, run: switchyard cluster secret | kubectl create secret generic NEW --from-file=secret=/dev/stdin
+  # Upgrade with [NEW, OLD], and then with [NEW]. After each rollout, publish the CA again (docs/guides/containers.md).
   secretNames: []
   # For "certificates": a Secret with ca.pem POD.pem and POD.key for each pod, as "switchyard cluster certs" makes them.
   # Without one the chart makes certificates for ten years, and "helm upgrade" keeps them.
@@ -48,17 +58,20 @@ components:
   #     server: prosody:5347     # optional: an uplink, with the same secret
   # Also optional: balance, hold, pingTimeout, rejoin, access, copies, conflictBehaviour, hiddenComponents and maxStanzaSize.
   # They can also connect with TLS, on port 8887 of the headless Service.
+  # To rotate a secret, name the new Secret in existingSecret, and the old one in previousSecret until the server and the
+  # component have the new one. A password that changes within its Secret needs "kubectl rollout restart".
   declared: []
   # Whether any undeclared name may connect, with one secret for all. By default only while no component is declared and
   # federation is off.
   sharedSecret: null
-  # For that, a Secret with the key "password". Without one the chart makes a secret, and "helm upgrade" keeps it.
+  # For that, a Secret with the key "password". Without one the chart makes NAME-components, and "helm upgrade" keeps it.
   existingSecret: ""
   # More keys of [[listen.component]], as TOML, such as: conflict_scope = "cluster"
   # Its rules and limits, such as access and shaper, also apply to the TLS port.
   extraConfig: ""
 
 # More sections of the configuration, as TOML, and the variables and files that they name.
+# The API listens on loopback unless this has an [api] section.
 extraConfig: ""
 extraEnv: []
 extraVolumes: []
@@ -72,7 +85,7 @@ service:
   # More component ports that extraConfig opens, such as {name: gateways, port: 8889}.
   extraPorts: []
 
-# Federation. It has its own Service, so that publishing it does not publish the component port.
+# Federation. It has its own Service, NAME-s2s, so that publishing it does not publish the component port.
 s2s:
   enabled: false
   # A kubernetes.io/tls Secret for the components' domains, such as one from cert-manager. The chart then writes [s2s]
