@@ -20,24 +20,18 @@ fn page() -> String {
     let mut page = format!(
         "# Commands\n\n\
          <!-- Generated from the command line's definitions: {} -->\n\n\
-         Every command accepts `--help`, and `switchyard --version` prints the version and commit. \
+         Each command's `--help` explains its options, and `switchyard --version` prints the version and commit. \
          See also the [exit codes](configuration.md#exit-codes).\n\n\
          | Command | Purpose |\n|---|---|\n",
         regenerate_command()
     );
     for command in &commands {
-        let name = name_of(command);
         let purpose = command.get_about().map(ToString::to_string);
-        page += &format!(
-            "| [`{name}`](#{}) | {} |\n",
-            name.replace(' ', "-"),
-            cell(&purpose.unwrap_or_default())
-        );
+        let purpose = cell(&purpose.unwrap_or_default());
+        page += &format!("| `{}` | {purpose} |\n", name_of(command));
     }
     page += "\n## API options\n\nCommands that query a running node accept these options.\n";
-    page += &table(&api);
-    page.extend(commands.iter().map(|command| section(command, &api)));
-    page
+    page + &table(&api)
 }
 
 fn regenerate_command() -> String {
@@ -60,34 +54,6 @@ fn runnable(parent: &Command) -> Vec<&Command> {
 fn name_of(command: &Command) -> &str {
     let name = command.get_bin_name().unwrap_or_default();
     name.trim_start_matches("switchyard ")
-}
-
-fn section(command: &Command, api: &[&Arg]) -> String {
-    let usage = command.clone().render_usage().to_string();
-    let usage = usage.lines().next().unwrap_or_default();
-    let mut text = format!(
-        "\n## {}\n\n```text\n{}\n```\n",
-        name_of(command),
-        usage.trim_start_matches("Usage: ")
-    );
-    // The first paragraph is in the table of commands.
-    let about = command.get_long_about().map(ToString::to_string);
-    if let Some((_, details)) = about.as_deref().and_then(|it| it.split_once("\n\n")) {
-        text += &format!("\n{}\n", details.replace('<', "&lt;"));
-    }
-    let mut own: Vec<&Arg> = command
-        .get_arguments()
-        .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
-        .collect();
-    let is_same = |a: &Arg, b: &Arg| a.get_id() == b.get_id() && a.get_help() == b.get_help();
-    if api.iter().all(|a| own.iter().any(|b| is_same(a, b))) {
-        own.retain(|a| !api.iter().any(|b| is_same(a, b)));
-        text += "\nAccepts the [API options](#api-options).\n";
-    }
-    if !own.is_empty() {
-        text += &table(&own);
-    }
-    text
 }
 
 fn table(args: &[&Arg]) -> String {
@@ -155,17 +121,11 @@ fn the_command_reference_is_current() {
 }
 
 #[test]
-fn the_command_reference_has_nested_commands_and_no_hidden_options() {
+fn the_command_reference_has_nested_commands_and_no_groups() {
     let page = page();
-    for expected in [
-        "\n## components\n",
-        "\n## components drain\n",
-        "| `-y, --yes` |",
-        "[default: `365`]",
-        "[values: `bash`, ",
-    ] {
+    for expected in ["| `components` |", "| `components drain` |"] {
         assert!(page.contains(expected), "no {expected:?} in {page}");
     }
     assert_eq!(page.matches("[environment: `SWITCHYARD_API`]").count(), 1);
-    assert!(!page.contains("exit-with-parent") && !page.contains("\n## cluster\n"));
+    assert!(!page.contains("| `cluster` |"));
 }
