@@ -73,6 +73,7 @@ class PackagedDeployment(GuideDeployment):
     def attach(self, name: str, revision: int, suffix: str = "") -> None:
         self.containers[name] = Container(self.prefix + name + suffix, ADDRESSES[name])
         self.append(name, "/etc/hosts", "".join(f"{ip} {host}.internal\n" for host, ip in ADDRESSES.items()))
+        self.append(name, "/etc/hosts", "".join(f"{ADDRESSES[node]} cluster.internal\n" for node in [*NODES, "node4"]))
         self.containers[name].run(f"cp /packages/*-{revision}_*.deb .")
 
     def append(self, machine: str, path: str, text: str) -> None:

@@ -176,7 +176,7 @@ class GuideDeployment(Launcher):
         self.is_encrypted &= nodes > 1
         install_package(self.binary)
         machines.create_network()
-        hosts = "".join(f"{NODES[name]} {name}.internal\n" for name in self.node_names)
+        hosts = "".join(f"{NODES[name]} {name}.internal cluster.internal\n" for name in self.node_names)
         pathlib.Path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{hosts}{DATABASE} db.internal\n")
         self.install_server()
         self.ircd = irc.Server(self.add_machine("irc", IRC), IRC)
@@ -249,9 +249,7 @@ class GuideDeployment(Launcher):
             await self.follow(name, page.sample("Declare the gateway", "sh", page.GATEWAY))
 
     async def run_gateway(self, machine: str) -> None:
-        changes = {f",{absent}.internal:8888": "" for absent in NODES.keys() - self.node_names}
-        if not self.is_encrypted:
-            changes[" --ca /etc/biboumi/ca.pem"] = ""
+        changes = {} if self.is_encrypted else {" --ca /etc/biboumi/ca.pem": ""}
         environment = page.changed(page.sample("Run the gateway", "ini", page.GATEWAY), changes)
         self.append(machine, ENVIRONMENT_FILE, environment)
         await self.follow(machine, page.sample("Run the gateway", "sh", page.GATEWAY))

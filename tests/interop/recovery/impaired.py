@@ -40,7 +40,8 @@ class OwnCaDeployment(GuideDeployment):
             self.append(name, "/etc/switchyard/ca.pem", self.file("workstation", "ca.pem").read_text())
             config = self.file(name, CONFIG)
             tls = f'tls = {{ certfile = "{PEER_PORT}.pem", cacertfile = "ca.pem" }}'
-            config.write_text(page.changed(config.read_text(), {'secret_file = "cluster.secret"': tls}))
+            changes = {'secret_file = "cluster.secret"': tls, 'certificate_names = ["cluster.internal"]\n': ""}
+            config.write_text(page.changed(config.read_text(), changes))
             self.append(name, CONFIG, f'tls = {{ certfile = "{LISTENER_PORT}.pem", verify_mode = "none" }}\n')
             for port in (PEER_PORT, LISTENER_PORT):
                 await self.issue(name, port, 90 * DAY)
@@ -49,7 +50,7 @@ class OwnCaDeployment(GuideDeployment):
         end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=seconds)
         await self.follow("workstation", (
             f"openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={node} "
-            f"-addext subjectAltName=DNS:{node},DNS:{node}.internal -keyout new.key -out new.csr\n"
+            f"-addext subjectAltName=DNS:{node},DNS:{node}.internal,DNS:cluster.internal -keyout new.key -out new.csr\n"
             f"openssl ca -batch -notext -config ca.cnf -enddate {end:%y%m%d%H%M%SZ} -in new.csr -out new.pem\n"
             "cat new.key >> new.pem\n"
             f"install -m 640 -g switchyard new.pem {self.file(node, f'/etc/switchyard/{port}.pem')}"))

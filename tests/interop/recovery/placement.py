@@ -39,11 +39,11 @@ async def arrange(deployment: GuideDeployment, together: bool = False) -> dict[s
 
 
 def prefer(deployment: GuideDeployment, first: str) -> None:
-    """Puts a node first in the connectors' lists."""
-    printed, wanted = (",".join(f"{name}.internal:8888" for name in it) for it in (NODES, [first, *others(first)]))
+    """Gives the connectors a list that begins with this node, in place of the cluster's name."""
+    wanted = ",".join(f"{name}.internal:8888" for name in [first, *others(first)])
     for machine in GATEWAYS:
         file = deployment.file(machine, ENVIRONMENT_FILE)
-        file.write_text(page.changed(file.read_text(), {printed: wanted}))
+        file.write_text(page.changed(file.read_text(), {"cluster.internal:8888": wanted}))
 
 
 async def start(trial: Trial, connectors_on: str, together: bool = False) -> dict[str, str]:

@@ -8,7 +8,7 @@ from driver import page, servers
 from driver.report import expect
 from driver.units import Unit
 
-from .deployment import CONNECT, GUIDE, SCALE, TLS_PORT
+from .deployment import CONNECT, GUIDE, NODES, SCALE, TLS_PORT
 
 DEPLOY = page.DOCS.parent / "deploy"
 ENVIRONMENT_FILE = page.inline("/etc/switchyard/gateways/", page.GATEWAY)
@@ -25,10 +25,9 @@ def gateway():
 
 
 def rooms(first_node):
-    """Swaps a node with node1, so that the copies start on different nodes."""
-    swapped = {"node1": first_node, first_node: "node1"}
-    line = encrypted(page.sample(SCALE, "sh", GUIDE))
-    return re.sub(r"node\d", lambda name: swapped.get(name[0], name[0]), line)
+    """Prefers `first_node`, so that the copies start on different nodes."""
+    nodes = ",".join(f"{name}.internal:8888" for name in sorted(NODES, key=lambda name: name != first_node))
+    return encrypted(page.changed(page.sample(SCALE, "sh", GUIDE), {"cluster.internal:8888": nodes}))
 
 
 def first_sample():
@@ -73,6 +72,8 @@ def address(deployment, line):
 def spawn(deployment, name, line, *wrapper):
     """The connector runs on the machine of its name, if there is one."""
     name = f"{name}-connector"
+    # The checks expect connectors to prefer node1, and a name's addresses have no order.
+    line = re.sub(r"cluster\.internal(:\d+)", lambda it: ",".join(f"{node}.internal{it[1]}" for node in NODES), line)
     _, subcommand, *arguments = deployment.command(line.replace("127.0.0.1", address(deployment, line)[0]))
     expect(subcommand, "connect")
     if machine := deployment.machines.get(name):

@@ -75,7 +75,7 @@ def node_config(address, scaled):
     cluster = page.sample("Three nodes with TLS", "text", page.CLUSTER)
     cluster = page.changed(cluster, {
         "[node]\n": '[node]\ndata_dir = "${HOSTNAME}"\n', "127.0.0.1": "0.0.0.0",
-        "[cluster]\n": '[cluster]\ncertificate_names = ["switchyard-peers"]\n'})
+        '["cluster.internal"]': '["cluster.internal", "switchyard-peers"]'})
     encrypted = f"[[listen.component]]\nport = {TLS_PORT}\n"
     encrypted += page.sample("Encrypt component connections", "text", page.CLUSTER)
     return page.changed(f'{cluster}{encrypted}{declarations(scaled)}{FEDERATION}[api]\nlisten = "{address}:7381"\n', {
@@ -96,7 +96,7 @@ def direct_biboumi(domain):
 def dns_records():
     records = ["local=/internal/", f"host-record={HOST},{PROSODY}", f"host-record=db.internal,{DATABASE}"]
     for name, address in NODES.items():
-        records += [f"host-record={name}.internal,{address}", f"host-record=switchyard-peers,{address}"]
+        records += [f"host-record={host},{address}" for host in (f"{name}.internal", "cluster.internal", "switchyard-peers")]
     for domain in (domain.replace(HOST, ZONES["s2s"]) for domain in UPLINKED):
         for priority, name in enumerate(SRV_TARGETS):
             records.append(f"srv-host=_xmpp-server._tcp.{domain},{name}.internal,5269,{priority}")

@@ -90,8 +90,10 @@ impl Machine {
             fs::create_dir_all(dir.join(part))?;
         }
         let hosts = (1..=9).map(|it| format!("192.0.2.{it} node{it}.internal\n"));
+        let cluster = (1..=4).map(|it| format!("192.0.2.{it} cluster.internal\n"));
         for (file, text) in [
-            ("etc/hosts", &*hosts.collect::<String>()),
+            ("etc/hosts", &*hosts.chain(cluster).collect::<String>()),
+            ("etc/host.conf", "multi on\n"),
             ("etc/nsswitch.conf", "hosts: files\ngroup: files\n"),
             ("etc/group", "switchyard:x:0:\n"),
             ("bin/switchyard", ""),
