@@ -1,5 +1,5 @@
 //! The elements with which a connector checks a secret, and reports why it could not take over
-//! (`docs/reference/resumption.md`).
+//! (`docs/internals/resumption.md`).
 
 use std::net::IpAddr;
 use std::time::Duration;

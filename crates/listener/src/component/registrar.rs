@@ -178,7 +178,7 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// Whether a client may run its component (`docs/reference/resumption.md`).
+/// Whether a client may run its component (`docs/internals/resumption.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permit {
     /// It must not start. An earlier lease remains valid.

@@ -1,5 +1,5 @@
 //! Types that the listener and the registrar exchange to resume an instance on a new connection.
-//! `docs/reference/resumption.md` describes the protocol.
+//! `docs/internals/resumption.md` describes the protocol.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -99,7 +99,7 @@ impl ComponentHeader {
     }
 }
 
-/// What a node's header says about its listener (`docs/reference/resumption.md`).
+/// What a node's header says about its listener (`docs/internals/resumption.md`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct NodeCapabilities {
     pub(super) has_resumption: bool,

@@ -1,5 +1,5 @@
 //! `switchyard connect`: keeps a component's connection open while its instance moves between nodes
-//! (`docs/reference/resumption.md`), and can run the component as a command.
+//! (`docs/internals/resumption.md`), and can run the component as a command.
 //!
 //! Owns the local port, one session per component, and the command's lease. Calls `client` for the
 //! handshake with a node, `component` for the one with a component, and `port`, `wire`, `settings`,

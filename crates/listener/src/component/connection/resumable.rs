@@ -1,4 +1,4 @@
-//! The input of an open, resumable stream (`docs/reference/resumption.md`).
+//! The input of an open, resumable stream (`docs/internals/resumption.md`).
 
 use std::sync::Arc;
 use std::time::Duration;

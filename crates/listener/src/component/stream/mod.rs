@@ -481,7 +481,7 @@ impl ResumptionRequest {
     }
 }
 
-// === resumption (`docs/reference/resumption.md`) ===
+// === resumption (`docs/internals/resumption.md`) ===
 
 impl ComponentStream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede

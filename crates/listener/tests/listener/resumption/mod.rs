@@ -1,4 +1,4 @@
-//! The node's side of `docs/reference/resumption.md`.
+//! The node's side of `docs/internals/resumption.md`.
 
 mod acks;
 mod budget;

@@ -1,4 +1,4 @@
-//! What a resumable client knows about its component's earlier replies (`docs/reference/resumption.md`).
+//! What a resumable client knows about its component's earlier replies (`docs/internals/resumption.md`).
 
 use std::time::Duration;
 
