@@ -22,7 +22,6 @@ mod shared_key;
 
 pub(crate) use self::claims::Unreleasable;
 pub use self::declared_names::DeclaredNames;
-pub(crate) use self::desired_rows::{DesiredRows, Proposal};
 pub use self::domain_claims::DomainClaims;
 pub(crate) use self::domain_claims::ReleaseError;
 pub use self::majority::{NameVote, Ruling, Rulings};
