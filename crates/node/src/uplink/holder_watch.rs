@@ -67,12 +67,12 @@ impl Observer {
         let limit = MIN_SILENCE.max(election * 7 / 8);
         let link = || self.cluster.topology.link(&row);
         let heard = || link().map(|link| link.bytes_heard.get());
-        let mut silence = Duration::ZERO;
+        let (mut silence, mut seen) = (Duration::ZERO, heard());
         loop {
-            let (before, was_open) = (heard(), self.cluster.is_connected(&row));
+            let was_open = self.cluster.is_connected(&row);
             // Adding up the pauses ignores the time for which this process was not running.
             sleep(NODE_PROBE_INTERVAL).await;
-            silence = match heard() == before {
+            silence = match std::mem::replace(&mut seen, heard()) == seen {
                 true => silence + NODE_PROBE_INTERVAL,
                 false => Duration::ZERO,
             };
@@ -91,7 +91,7 @@ impl Observer {
                 },
                 async { silence >= limit && registry.is_silent_to_majority(node).await },
             );
-            let failure = match (refuses, is_silent && heard() == before) {
+            let failure = match (refuses, is_silent && heard() == seen) {
                 (true, _) => Some(HolderFailure::Exited),
                 (_, true) => Some(HolderFailure::Silent),
                 _ => None,

@@ -54,6 +54,7 @@ fn moves_in_time(fail: fn(&mut Cluster, usize) -> Result<()>) -> Result<()> {
         ensure!(host.accepted() == 2, "it has not moved");
         network().heal_all();
         cluster[old].kill();
+        Machine::named(cluster[old].name()).power_on();
         Ok(())
     })
 }
