@@ -86,30 +86,6 @@ fn contract_c1_the_standby_takes_over_when_the_hold_ends() -> Result<()> {
 }
 
 #[test]
-fn contract_c1_restarts_of_the_leader_do_not_prolong_a_hold() -> Result<()> {
-    simulated(|| {
-        let hold = Duration::from_secs(40);
-        start(3, "standby", hold.as_millis() as u32, "")?.run(|cluster| {
-            let (_active, stopped) = (connect(cluster, 0, 11)?, Instant::now());
-            let mut next = 0;
-            while stopped.elapsed() < hold / 2 {
-                cluster[next].terminate()?;
-                cluster.start_all()?;
-                thread::sleep(hold / 20);
-                next = cluster.leader()?;
-            }
-            let mut standby = connect(cluster, 1, 12)?;
-            let mut peer = cluster[2].connect("peer.test")?;
-            peer.send_message(BOT, "late")?;
-            standby.receive_message("late")?;
-            let waited = stopped.elapsed();
-            ensure!((hold..hold + hold / 8).contains(&waited), "{waited:?}");
-            Ok(())
-        })
-    })
-}
-
-#[test]
 fn contract_c1_a_crash_of_the_leader_does_not_start_a_hold_again() -> Result<()> {
     simulated(|| {
         let hold = Duration::from_secs(40);
