@@ -68,7 +68,7 @@ fn contract_r8_the_traffic_to_a_stalled_node_does_not_grow_with_the_log() -> Res
 }
 
 /// Leaves a message from the server and one from a component for an absent gateway on a node whose disk
-/// never recovers. Breaks that node's links until its lease has ended. Returns a healthy node.
+/// never recovers. The first bounces when the uplink moves. Breaks that node's links until its lease has ended. Returns a healthy node.
 fn queue_on_a_stalled_node(cluster: &Cluster, host: &Host) -> Result<usize> {
     let stalled = holder(cluster)?;
     let healthy = [1, 2].map(|offset| (stalled + offset) % 3);
@@ -81,6 +81,7 @@ fn queue_on_a_stalled_node(cluster: &Cluster, host: &Host) -> Result<usize> {
     bot.send_message(GATEWAY, "from the bot")?;
     thread::sleep(16 * SECOND);
     ensure!(host.accepted() == 2, "the uplink has not moved");
+    expect_bounce(host, "waiting", SECOND)?;
     for node in healthy {
         simulation::network().cut(machine(stalled).id(), machine(node).id());
     }
@@ -98,18 +99,6 @@ fn contract_r8_a_node_that_cannot_rejoin_still_delivers_what_it_has_read() -> Re
             let healthy = &cluster[queue_on_a_stalled_node(cluster, &host)?];
             let mut gateway = Component::connect(healthy.config().spare, GATEWAY)?;
             gateway.receive_message("from the bot").map(drop)
-        })
-    })
-}
-
-#[test]
-fn contract_r8_a_node_that_cannot_rejoin_still_bounces_what_it_has_read() -> Result<()> {
-    simulated_seeds(3, || {
-        let host = Host::start_with("", SecondConnection::KickOld)?;
-        start_with_hold(3, &host, 60 * SECOND)?.run(|cluster| {
-            queue_on_a_stalled_node(cluster, &host)?;
-            expect_bounce(&host, "waiting", 40 * SECOND)?;
-            Ok(())
         })
     })
 }

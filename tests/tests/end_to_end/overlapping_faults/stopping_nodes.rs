@@ -118,7 +118,7 @@ fn contract_c4_bounces_outlast_a_node_also_if_their_awaited_recipient_has_a_stan
 }
 
 #[test]
-fn contract_p2_a_stopping_node_holds_what_a_link_returns_late() -> Result<()> {
+fn contract_b4_a_stopping_holder_bounces_what_a_link_returns_late() -> Result<()> {
     simulated_seeds(4, || {
         let host = Host::start_with("", SecondConnection::KickOld)?;
         start(3, &host)?.run(|cluster| {
@@ -136,9 +136,10 @@ fn contract_p2_a_stopping_node_holds_what_a_link_returns_late() -> Result<()> {
             cluster[stopping].signal(Signal::TERM)?;
             thread::sleep(SECOND);
             simulation::network().heal_all();
-            let bounce = host.receive_within(5 * SECOND);
-            ensure!(bounce.is_none(), "{bounce:?}");
-            Component::connect(new.config().spare, GATEWAY)?.receive_message("second")?;
+            expect_bounce(&host, "second", 5 * SECOND)?;
+            let late =
+                Component::connect(new.config().spare, GATEWAY)?.receive_within(5 * SECOND)?;
+            ensure!(late.is_none(), "{late:?}");
             ensure!(cluster[stopping].wait_exit()?.success());
             Ok(())
         })
