@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use switchyard_tests::os::{Instant, TcpListener};
+use switchyard_tests::os::Instant;
 use switchyard_tests::{
     Cluster, Component, Host, HostFailure, Listener, Node, SECRET, SecondConnection, TIMEOUT, cli,
     eventually, http,

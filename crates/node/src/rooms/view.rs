@@ -28,6 +28,8 @@ pub(crate) struct DomainView {
     pub(crate) uplinks: Vec<Option<OpenUplink>>,
     /// The domain has uplinks, and each is open to a server that has stopped responding (contract U7).
     pub(crate) is_server_silent: bool,
+    /// This node is ending its connections, so their end says nothing about their components.
+    pub(crate) is_stopping: bool,
     /// The number of live nodes with a lower id than this one.
     pub(crate) node_rank: u32,
 }

@@ -118,6 +118,7 @@ impl RoomRouter for Arc<Dispatcher> {
             uplinks: uplinks
                 .map_or_else(Vec::new, |group| group.all.iter().map(open_row).collect()),
             is_server_silent,
+            is_stopping: self.cluster.is_stopping.load(Ordering::Relaxed),
             node_rank: topology.node_rank(),
         }
     }

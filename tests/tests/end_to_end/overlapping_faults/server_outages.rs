@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use switchyard_tests::os::thread;
 use switchyard_tests::simulation::{self, Disk, Machine};
-use switchyard_tests::{Cluster, Component, Host, HostFailure, SECRET, SecondConnection};
+use switchyard_tests::{Cluster, Component, Host, HostFailure, SecondConnection};
 
 use super::{
     GATEWAY, SECOND, USER, expect_bounce, start, start_host_on, start_prepared, start_with_hold,

@@ -81,7 +81,7 @@ impl Service {
                 stream.tick(cx, view, member);
                 self.streams.insert(id, stream);
             } else {
-                stream.close(cx);
+                stream.close(cx, view);
             }
         }
         self.sessions.tick(cx, &self.domain, view);

@@ -84,8 +84,10 @@ impl LocalStream {
     }
 
     /// Its connection has ended.
-    pub(super) fn close(mut self, cx: &mut Context) {
-        self.takeover.blame(cx);
+    pub(super) fn close(mut self, cx: &mut Context, view: &DomainView) {
+        if !view.is_stopping {
+            self.takeover.blame(cx);
+        }
         for user in Vec::from_iter(self.waiting.users.keys().cloned()) {
             self.waiting.check(cx, (None, &user), |_, _, _| false);
         }

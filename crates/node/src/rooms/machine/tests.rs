@@ -21,6 +21,7 @@ const MUC: &str = "http://jabber.org/protocol/muc";
 struct Node {
     rooms: Rooms,
     connection: u64,
+    is_stopping: bool,
 }
 
 impl Node {
@@ -28,6 +29,7 @@ impl Node {
         let mut node = Self {
             rooms: Rooms::new(OWN),
             connection: 1,
+            is_stopping: false,
         };
         for name in names {
             let join = format!(
@@ -55,7 +57,7 @@ impl Node {
 
     /// Returns what the service gets.
     fn settle(&mut self) -> Vec<Tree> {
-        let place = self.place();
+        let (place, is_stopping) = (self.place(), self.is_stopping);
         self.rooms.settle(|_| DomainView {
             members: vec![RoomInstance {
                 stream: place.stream,
@@ -71,6 +73,7 @@ impl Node {
             revision: place.revision,
             is_healthy: true,
             is_settled: true,
+            is_stopping,
             ..DomainView::default()
         });
         let sent = self.rooms.cx.out.to_instances.drain(..);
@@ -153,6 +156,18 @@ fn contract_j5_only_the_cause_ends_after_two_replays_wherever_it_is_in_the_order
                 .count(),
             3
         );
+    }
+}
+
+#[test]
+fn contract_j5_the_stop_of_a_node_counts_against_no_join() {
+    for is_stopping in [false, true] {
+        let mut node = Node::with_users(&["a"]);
+        assert!(node.crashes("a", false));
+        node.is_stopping = is_stopping;
+        node.replace_service();
+        let mut joins = node.rooms.cx.record.within("room@muc.test");
+        assert_eq!(joins.any(|it| it.is_counted), !is_stopping);
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use switchyard_listener::flow::TrafficPattern;
 use switchyard_listener::{Delivery, OutboxShare, RouteSession, Timestamp};
-use tokio::time::Instant;
 
 use super::RouterSession;
 use super::backpressure::{BackpressureAction, RefusedBatch, wait_for_sink};
