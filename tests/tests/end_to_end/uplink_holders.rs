@@ -257,8 +257,8 @@ fn contract_a8_an_uplinks_gap_begins_when_its_node_fails() -> Result<()> {
         let lost_at = now_ms()?;
         expect(&cluster[other], "uplink_up", &["open", "open"])?;
         let since = down_since(&cluster[other])?;
-        // The link times out after 4 seconds, and the lease after more than 6.
-        ensure!(since < lost_at + 2500, "{since} after {lost_at}");
+        // The uplink moves after about 3 seconds.
+        ensure!(since < lost_at + 1000, "{since} after {lost_at}");
 
         for node in [other, (lost + 2) % 3] {
             eventually("the events to be saved", TIMEOUT, || {
@@ -273,7 +273,7 @@ fn contract_a8_an_uplinks_gap_begins_when_its_node_fails() -> Result<()> {
         expect(
             &cluster[other],
             "uplink_down",
-            &["was lost", "at this time or later"],
+            &["could not be reached", "at this time or later"],
         )?;
         ensure!((since + 1..=crashed_at).contains(&down_since(&cluster[other])?));
         Ok(())

@@ -79,6 +79,8 @@ struct DriverResources {
     /// The outbox of the next or the current connection.
     outbox: Option<Arc<Outbox>>,
     task: Option<ConnectionTask>,
+    /// Identifies the stanzas of the connection that was released last, if there was one.
+    released: Option<Arc<Outbox>>,
     /// The type of the server on the last connection.
     server: Option<ServerType>,
     /// The epoch in which the connection was listed as open.
@@ -222,6 +224,7 @@ impl UplinkDriver {
                     server: resources.server,
                     epoch: resources.epoch,
                     ended: resources.ended.take(),
+                    released: resources.task.take().map(|task| task.origin),
                     ..DriverResources::default()
                 };
             }
@@ -353,7 +356,8 @@ impl UplinkDriver {
     /// Bounces the server's stanzas that still wait here, because those of the next holder would
     /// overtake them (contract B4).
     fn bounce_waiting(&self, router: &Arc<impl UplinkRouter>, resources: &DriverResources) {
-        let Some(origin) = resources.task.as_ref().map(|task| Arc::clone(&task.origin)) else {
+        let current = resources.task.as_ref().map(|task| &task.origin);
+        let Some(origin) = current.or(resources.released.as_ref()).cloned() else {
             return;
         };
         let (router, domain) = (Arc::clone(router), self.rows.uplink.domain.clone());
