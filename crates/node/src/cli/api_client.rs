@@ -10,11 +10,7 @@ use anyhow::anyhow;
 use switchyard_listener::system::lookup_host;
 use switchyard_listener::{Domain, Secret};
 use switchyard_registry::cluster_api::cluster_client::ClusterClient;
-use switchyard_registry::cluster_api::domains_client::DomainsClient;
-use switchyard_registry::cluster_api::{
-    AddRequest, ChangeProgress, DrainRequest, PromoteRequest, ReleaseRequest, RemoveRequest,
-    StatusRequest, StatusResponse, UndrainRequest,
-};
+use switchyard_registry::cluster_api::{StatusRequest, StatusResponse};
 use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_registry::registry_api::{Component, ListRequest};
 use switchyard_registry::{Connector, Dialer, PeerAddress};
@@ -24,20 +20,16 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::admin::status::proto::status_client::StatusClient;
-use crate::admin::status::proto::{CheckRequest, DomainStatus, DomainsRequest, DomainsResponse};
+use crate::admin::status::proto::{DomainsRequest, DomainsResponse};
 use crate::admin::traffic::MAX_RESPONSE_BYTES;
 use crate::admin::traffic::proto::traffic_client::TrafficClient;
-use crate::admin::traffic::proto::{
-    BouncesRequest, BouncesResponse, ConnectionsRequest, ConnectionsResponse, DisconnectRequest,
-    DisconnectResponse, DrainInstanceRequest, RemotesRequest, RemotesResponse, TestRequest,
-    TestStep, TraceRequest, TraceResponse, WaitingRequest, WaitingResponse,
-};
+use crate::admin::traffic::proto::{ConnectionsRequest, ConnectionsResponse};
 use crate::api_access::{BEARER, OwnerToken};
 use crate::config::HostPort;
 use crate::events::proto::events_client::EventsClient;
@@ -52,13 +44,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows per request. This is the maximum that a node returns.
 const PAGE_SIZE: u32 = 10_000;
 
+pub(crate) type ApiChannel = InterceptedService<Channel, Bearer>;
+
 /// A connection to the API of one node.
 ///
 /// A call fails with a message for the operator if the node rejects it or does not respond.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiClient {
     address: ApiAddress,
-    channel: InterceptedService<Channel, Bearer>,
+    channel: ApiChannel,
 }
 
 /// The address of a node's API or HTTP port.
@@ -92,25 +86,7 @@ pub(crate) struct ApiNode {
 
 /// Adds the bearer token, if there is one, to every request.
 #[derive(Debug, Clone)]
-struct Bearer(Option<AsciiMetadataValue>);
-
-/// A request that changes the membership or the drain state of a node.
-#[derive(Debug)]
-pub(crate) enum ClusterChange {
-    Add(AddRequest),
-    Drain(DrainRequest),
-    Promote(PromoteRequest),
-    Remove(RemoveRequest),
-    Undrain(UndrainRequest),
-}
-
-/// The progress stream of a [`ClusterChange`].
-#[derive(Debug)]
-pub(crate) struct ChangeSteps {
-    address: ApiAddress,
-    steps: Streaming<ChangeProgress>,
-    is_done: bool,
-}
+pub(crate) struct Bearer(Option<AsciiMetadataValue>);
 
 /// Rows of the component table.
 #[derive(Debug, Clone, PartialEq)]
@@ -212,6 +188,24 @@ impl ApiClient {
         &self.address
     }
 
+    /// For a generated client, whose calls go through [`Self::call`].
+    pub(crate) fn channel(&self) -> ApiChannel {
+        self.channel.clone()
+    }
+
+    pub(crate) fn traffic(&self) -> TrafficClient<ApiChannel> {
+        TrafficClient::new(self.channel()).max_decoding_message_size(MAX_RESPONSE_BYTES)
+    }
+
+    /// Waits for the response to `request`, and words a failure for the operator.
+    pub(crate) async fn call<T>(
+        &self,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> anyhow::Result<T> {
+        let response = request.await.map_err(|status| self.status_error(&status))?;
+        Ok(response.into_inner())
+    }
+
     /// Fetches all pages of the rows that match the filters of `request`.
     pub(crate) async fn list(&self, mut request: ListRequest) -> anyhow::Result<ComponentListing> {
         let mut client = RegistryClient::new(self.channel.clone());
@@ -222,10 +216,7 @@ impl ApiClient {
             awaited: Vec::new(),
         };
         loop {
-            let page = client.list(request.clone()).await;
-            let page = page
-                .map_err(|status| self.status_error(&status))?
-                .into_inner();
+            let page = self.call(client.list(request.clone())).await?;
             listing.revision = listing.revision.min(page.revision);
             listing.components.extend(page.components);
             listing.awaited.extend(page.awaited);
@@ -236,30 +227,12 @@ impl ApiClient {
         }
     }
 
-    /// Lists the pending queues of the cluster, optionally only those for `domain` or `at` one
-    /// node.
-    pub(crate) async fn waiting(
-        &self,
-        domain: Option<String>,
-        at: Option<String>,
-    ) -> anyhow::Result<WaitingResponse> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        let request = WaitingRequest {
-            domain,
-            at,
-            ..WaitingRequest::default()
-        };
-        self.response_body(client.waiting(request).await)
-    }
-
     /// Lists the connections of the cluster, with their statistics.
     pub(crate) async fn connections(
         &self,
         request: ConnectionsRequest,
     ) -> anyhow::Result<ConnectionsResponse> {
-        let mut client =
-            TrafficClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        self.response_body(client.connections(request).await)
+        self.call(self.traffic().connections(request)).await
     }
 
     /// Lists the events of the cluster, or of one domain.
@@ -269,111 +242,20 @@ impl ApiClient {
     ) -> anyhow::Result<ListEventsResponse> {
         let domain = domain.map(Domain::to_string);
         let mut client = EventsClient::new(self.channel.clone());
-        self.response_body(client.list(ListEventsRequest { domain }).await)
-    }
-
-    /// Lists the latest bounces from and to a domain.
-    pub(crate) async fn bounces(&self, request: BouncesRequest) -> anyhow::Result<BouncesResponse> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        self.response_body(client.bounces(request).await)
+        self.call(client.list(ListEventsRequest { domain })).await
     }
 
     /// The status of each domain.
     pub(crate) async fn domains(&self, request: DomainsRequest) -> anyhow::Result<DomainsResponse> {
         let mut client =
             StatusClient::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
-        self.response_body(client.domains(request).await)
-    }
-
-    /// The verdict on one domain.
-    pub(crate) async fn check_domain(&self, domain: &Domain) -> anyhow::Result<DomainStatus> {
-        let domain = domain.to_string();
-        let mut client = StatusClient::new(self.channel.clone());
-        self.response_body(client.check(CheckRequest { domain }).await)
-    }
-
-    /// Closes the connections of a component.
-    pub(crate) async fn disconnect(
-        &self,
-        request: DisconnectRequest,
-    ) -> anyhow::Result<DisconnectResponse> {
-        self.response_body(
-            TrafficClient::new(self.channel.clone())
-                .disconnect(request)
-                .await,
-        )
-    }
-
-    /// Releases an away domain, and returns the domains that its name stood for.
-    pub(crate) async fn release(&self, domain: String) -> anyhow::Result<Vec<String>> {
-        let mut client = DomainsClient::new(self.channel.clone());
-        let response = client.release(ReleaseRequest { domain }).await;
-        Ok(self.response_body(response)?.released)
-    }
-
-    /// Starts to drain an instance.
-    pub(crate) async fn drain_instance(&self, request: DrainInstanceRequest) -> anyhow::Result<()> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        self.response_body(client.drain_instance(request).await)
-            .map(drop)
-    }
-
-    /// Starts a trace.
-    pub(crate) async fn trace(
-        &self,
-        request: TraceRequest,
-        with_payload: bool,
-    ) -> anyhow::Result<Streaming<TraceResponse>> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        self.response_body(match with_payload {
-            true => client.trace_payloads(request).await,
-            false => client.trace(request).await,
-        })
-    }
-
-    fn response_body<T>(&self, response: Result<tonic::Response<T>, Status>) -> anyhow::Result<T> {
-        response
-            .map(tonic::Response::into_inner)
-            .map_err(|status| self.status_error(&status))
-    }
-
-    /// Lists the streams to and from remote servers.
-    pub(crate) async fn remotes(&self, request: RemotesRequest) -> anyhow::Result<RemotesResponse> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        self.response_body(client.remotes(request).await)
-    }
-
-    /// Makes the node test federation with a remote domain, and calls `on_step` for each step.
-    /// Returns whether the last step succeeded.
-    pub(crate) async fn test(
-        &self,
-        request: TestRequest,
-        mut on_step: impl FnMut(&TestStep) -> anyhow::Result<()>,
-    ) -> anyhow::Result<bool> {
-        let mut client = TrafficClient::new(self.channel.clone());
-        let steps = client.test(request).await;
-        let mut steps = steps
-            .map_err(|status| self.status_error(&status))?
-            .into_inner();
-        let mut is_reached = false;
-        while let Some(step) = steps
-            .message()
-            .await
-            .map_err(|status| self.status_error(&status))?
-        {
-            on_step(&step)?;
-            is_reached = !step.failed;
-        }
-        Ok(is_reached)
+        self.call(client.domains(request)).await
     }
 
     /// The cluster as the node sees it.
     pub(crate) async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut client = ClusterClient::new(self.channel.clone());
-        let response = client.status(StatusRequest {}).await;
-        Ok(response
-            .map_err(|status| self.status_error(&status))?
-            .into_inner())
+        self.call(client.status(StatusRequest {})).await
     }
 
     /// Whether the node is ready for components.
@@ -381,33 +263,13 @@ impl ApiClient {
         Ok(self.health().await?.get_ref().status() == ServingStatus::Serving)
     }
 
-    async fn health(&self) -> anyhow::Result<tonic::Response<HealthCheckResponse>> {
+    async fn health(&self) -> anyhow::Result<Response<HealthCheckResponse>> {
         let mut client = HealthClient::new(self.channel.clone());
         let response = client.check(HealthCheckRequest::default()).await;
         response.map_err(|status| self.status_error(&status))
     }
 
-    /// Starts a cluster change.
-    pub(crate) async fn change(&self, change: ClusterChange) -> anyhow::Result<ChangeSteps> {
-        let mut client = ClusterClient::new(self.channel.clone());
-        let response = match change {
-            ClusterChange::Add(request) => client.add(request).await,
-            ClusterChange::Drain(request) => client.drain(request).await,
-            ClusterChange::Promote(request) => client.promote(request).await,
-            ClusterChange::Remove(request) => client.remove(request).await,
-            ClusterChange::Undrain(request) => client.undrain(request).await,
-        };
-        let steps = response
-            .map_err(|status| self.status_error(&status))?
-            .into_inner();
-        Ok(ChangeSteps {
-            address: self.address.clone(),
-            steps,
-            is_done: false,
-        })
-    }
-
-    fn status_error(&self, status: &Status) -> anyhow::Error {
+    pub(crate) fn status_error(&self, status: &Status) -> anyhow::Error {
         if let Code::Unauthenticated
         | Code::PermissionDenied
         | Code::FailedPrecondition
@@ -440,32 +302,6 @@ impl ApiClient {
             "the node at {} did not answer: {reason}{hint}",
             self.address
         )
-    }
-}
-
-impl ChangeSteps {
-    /// Returns the next progress report, or `None` after the change is done.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the change is rejected, or the node disconnects before it is done.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<ChangeProgress>> {
-        if self.is_done {
-            return Ok(None);
-        }
-        match self.steps.message().await {
-            Ok(Some(step)) => {
-                self.is_done = step.done;
-                Ok(Some(step))
-            }
-            // A status with a source is a transport error. One without comes from the node.
-            Err(status) if status.source().is_none() => Err(anyhow!("{}", status.message())),
-            Ok(None) | Err(_) => Err(anyhow!(
-                "the node at {} disconnected before the change finished: repeat the command \
-                 against another node (--api)",
-                self.address
-            )),
-        }
     }
 }
 

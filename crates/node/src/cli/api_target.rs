@@ -9,7 +9,7 @@ use switchyard_listener::Secret;
 use switchyard_listener::tls::{CertificateChain, Identity, PrivateKey, TrustAnchors};
 use switchyard_registry::Dialer;
 
-use super::api_client::{ApiAddress, ApiNode, ApiTarget, Scheme, block_on};
+use super::api_client::{ApiAddress, ApiClient, ApiNode, ApiTarget, Scheme, block_on};
 use super::args::ApiArgs;
 use super::exit::CommandError;
 use crate::api_access::ApiRole;
@@ -33,6 +33,17 @@ pub(super) fn resolve(args: &ApiArgs) -> Result<ApiTarget, CommandError> {
         None if args.api.is_empty() => default_or_packaged(args),
         None => target(args, None),
     }?)
+}
+
+/// Connects to the node that `args` select, and runs `work` with it.
+pub(super) fn with_client<T>(
+    args: &ApiArgs,
+    work: impl AsyncFnOnce(ApiClient) -> anyhow::Result<T>,
+) -> Result<T, CommandError> {
+    let target = resolve(args)?;
+    Ok(block_on(async {
+        work(ApiClient::connect(target).await?).await
+    })?)
 }
 
 /// The packaged node, unless the default address works without its file. The file may be invalid,

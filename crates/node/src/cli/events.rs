@@ -2,8 +2,7 @@
 
 use switchyard_listener::Domain;
 
-use super::api_client::{ApiClient, block_on};
-use super::api_target;
+use super::api_target::with_client;
 use super::args::EventsArgs;
 use super::exit::CommandError;
 use super::output::{TextTable, print, print_json};
@@ -12,9 +11,7 @@ use crate::units::date_time;
 
 /// Prints the cluster's events, the oldest first.
 pub(crate) fn run(args: &EventsArgs) -> Result<(), CommandError> {
-    let target = api_target::resolve(&args.api)?;
-    let listed = block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let listed = with_client(&args.api, async |client| {
         client.events(args.domain.as_ref()).await
     })?;
     let printed = match args.api.json {

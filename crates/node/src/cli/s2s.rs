@@ -4,8 +4,7 @@ use anyhow::anyhow;
 use serde::Serialize;
 use switchyard_listener::Domain;
 
-use super::api_client::{ApiClient, block_on};
-use super::api_target;
+use super::api_target::with_client;
 use super::args::{S2sCommand, S2sStatusArgs, S2sTestArgs};
 use super::exit::CommandError;
 use super::output::{TextTable, print, print_json, print_json_line};
@@ -24,15 +23,13 @@ pub(crate) fn run(command: &S2sCommand) -> Result<(), CommandError> {
 }
 
 fn status(args: &S2sStatusArgs) -> Result<(), CommandError> {
-    let target = api_target::resolve(&args.api)?;
-    let remotes = block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let remotes = with_client(&args.api, async |client| {
         let request = RemotesRequest {
             domain: args.domain.as_ref().map(Domain::to_string),
             at: args.node.clone(),
             ..RemotesRequest::default()
         };
-        client.remotes(request).await
+        client.call(client.traffic().remotes(request)).await
     })?;
     let printed = match args.api.json {
         true => print_json(&StatusJson::new(&remotes)),
@@ -135,20 +132,23 @@ fn table(streams: &[Remote]) -> TextTable<8> {
 }
 
 fn test(args: &S2sTestArgs) -> Result<(), CommandError> {
-    let target = api_target::resolve(&args.api)?;
     let request = TestRequest {
         domain: args.domain.to_string(),
         from: args.from.as_ref().map(Domain::to_string),
     };
-    let print_step = |step: &TestStep| match args.api.json {
-        true => print_json_line(step),
-        false => print(&describe_step(step)),
-    };
-    let tested = block_on(async {
-        let client = ApiClient::connect(target).await?;
-        client.test(request, print_step).await
-    });
-    match tested? {
+    let is_reached = with_client(&args.api, async |client| {
+        let mut steps = client.call(client.traffic().test(request)).await?;
+        let (mut is_reached, failed) = (false, |status| client.status_error(&status));
+        while let Some(step) = steps.message().await.map_err(failed)? {
+            match args.api.json {
+                true => print_json_line(&step)?,
+                false => print(&describe_step(&step))?,
+            }
+            is_reached = !step.failed;
+        }
+        Ok(is_reached)
+    })?;
+    match is_reached {
         true => Ok(()),
         false => Err(anyhow!("the federation test with {} failed", args.domain).into()),
     }

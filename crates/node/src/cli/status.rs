@@ -2,8 +2,7 @@
 
 use anyhow::anyhow;
 
-use super::api_client::{ApiClient, block_on};
-use super::api_target;
+use super::api_target::with_client;
 use super::args::ApiArgs;
 use super::exit::CommandError;
 use super::output::{MAX_ROW_WIDTH, TextTable, paragraph, print, print_json, wrapped};
@@ -19,9 +18,7 @@ const MAX_FINDINGS: usize = 10;
 /// Prints the domains, and then the cluster's problems. Fails if a configured domain is down, or if
 /// the node cannot tell.
 pub(crate) fn run(args: &ApiArgs) -> Result<(), CommandError> {
-    let target = api_target::resolve(args)?;
-    let status = block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let status = with_client(args, async |client| {
         let request = DomainsRequest {
             only_domains: false,
             allow_unknown: true,

@@ -74,10 +74,12 @@ impl TraceViewer<'_> {
             seconds,
             ..TraceRequest::default()
         };
-        let mut messages = ApiClient::connect(target)
-            .await?
-            .trace(request, self.args.payload)
-            .await?;
+        let client = ApiClient::connect(target).await?;
+        let mut traffic = client.traffic();
+        let mut messages = match self.args.payload {
+            true => client.call(traffic.trace_payloads(request)).await?,
+            false => client.call(traffic.trace(request)).await?,
+        };
         loop {
             let message = match timeout(IDLE_TIMEOUT, messages.message()).await {
                 Ok(Ok(Some(message))) => message,

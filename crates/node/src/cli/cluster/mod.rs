@@ -4,15 +4,18 @@ mod certs;
 mod recover;
 mod status;
 
+use std::error::Error;
 use std::path::Path;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
+use switchyard_registry::cluster_api::cluster_client::ClusterClient;
 use switchyard_registry::cluster_api::{
-    AddRequest, DrainRequest, PromoteRequest, RemoveRequest, UndrainRequest,
+    AddRequest, ChangeProgress, DrainRequest, PromoteRequest, RemoveRequest, UndrainRequest,
 };
+use tonic::{Response, Status, Streaming};
 
-use super::api_client::{ApiClient, ClusterChange, block_on};
-use super::api_target;
+use super::api_client::ApiChannel;
+use super::api_target::with_client;
 use super::args::{ApiArgs, CaArgs, ClusterCommand, NodeArgs};
 use super::exit::CommandError;
 use super::output::{print, print_json_line};
@@ -20,52 +23,73 @@ use crate::config;
 use crate::config::read_secret_file;
 use crate::tls::{ClusterCa, ClusterSecret};
 
+type Steps = Streaming<ChangeProgress>;
+
 /// Runs a subcommand of `cluster`.
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), CommandError> {
     match command {
         ClusterCommand::Add(args) => {
             let node = args.node.clone();
             let address = args.address.to_string();
-            change(&args.api, ClusterChange::Add(AddRequest { node, address }))
+            let request = AddRequest { node, address };
+            change(&args.api, async |mut it| it.add(request).await)
         }
         ClusterCommand::Ca(args) => print_ca(args),
         ClusterCommand::Certs(args) => Ok(certs::run(args)?),
         ClusterCommand::Drain(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, ClusterChange::Drain(DrainRequest { node }))
+            change(api, async |mut it| it.drain(DrainRequest { node }).await)
         }
         ClusterCommand::Promote(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, ClusterChange::Promote(PromoteRequest { node }))
+            change(api, async |mut it| {
+                it.promote(PromoteRequest { node }).await
+            })
         }
         ClusterCommand::Recover(args) => recover::run(args),
         ClusterCommand::Remove(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, ClusterChange::Remove(RemoveRequest { node }))
+            change(api, async |mut it| it.remove(RemoveRequest { node }).await)
         }
         ClusterCommand::Secret => Ok(print_secret()?),
         ClusterCommand::Status(args) => status::run(args),
         ClusterCommand::Undrain(NodeArgs { node, api }) => {
             let node = node.clone();
-            change(api, ClusterChange::Undrain(UndrainRequest { node }))
+            change(api, async |mut it| {
+                it.undrain(UndrainRequest { node }).await
+            })
         }
     }
 }
 
 /// Requests a cluster change, and prints each step of its progress.
-fn change(args: &ApiArgs, change: ClusterChange) -> Result<(), CommandError> {
-    let target = api_target::resolve(args)?;
-    Ok(block_on(async {
-        let client = ApiClient::connect(target).await?;
-        let mut progress = client.change(change).await?;
-        while let Some(step) = progress.next().await? {
+fn change(
+    args: &ApiArgs,
+    start: impl AsyncFnOnce(ClusterClient<ApiChannel>) -> Result<Response<Steps>, Status>,
+) -> Result<(), CommandError> {
+    with_client(args, async |client| {
+        let cluster = ClusterClient::new(client.channel());
+        let mut steps = client.call(start(cluster)).await?;
+        loop {
+            let step = match steps.message().await {
+                Ok(Some(step)) => step,
+                // A status with a source is a transport error. One without comes from the node.
+                Err(status) if status.source().is_none() => bail!("{}", status.message()),
+                Ok(None) | Err(_) => bail!(
+                    "the node at {} disconnected before the change finished: repeat the command \
+                     against another node (--api)",
+                    client.address()
+                ),
+            };
             match args.json {
                 true => print_json_line(&step)?,
                 false => print(&format!("{}\n", step.message))?,
             }
+            if step.done {
+                return Ok(());
+            }
         }
-        Ok(())
-    })?)
+    })
 }
 
 /// Prints a new secret. Needs no running node.

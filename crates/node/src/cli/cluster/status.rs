@@ -3,8 +3,7 @@
 use anyhow::anyhow;
 use switchyard_registry::cluster_api::{Node, StatusResponse};
 
-use crate::cli::api_client::{ApiClient, block_on};
-use crate::cli::api_target;
+use crate::cli::api_target::with_client;
 use crate::cli::args::ApiArgs;
 use crate::cli::exit::CommandError;
 use crate::cli::health::uplink_warnings;
@@ -12,9 +11,7 @@ use crate::cli::output::{COLUMNS, TextTable, paragraph, print, print_json};
 
 /// Prints the cluster status. Fails if the cluster has a problem.
 pub(super) fn run(args: &ApiArgs) -> Result<(), CommandError> {
-    let target = api_target::resolve(args)?;
-    let status = block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let status = with_client(args, async |client| {
         let (status, uplinks) = tokio::join!(client.status(), uplink_warnings(&client));
         status.map(|mut status| {
             status.warnings.extend(uplinks);

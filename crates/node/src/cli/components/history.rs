@@ -31,7 +31,8 @@ impl DomainHistory {
             at: args.node.clone(),
             node: 0,
         };
-        let (events, bounces) = tokio::join!(client.events(Some(domain)), client.bounces(request));
+        let bounces = async { client.call(client.traffic().bounces(request)).await };
+        let (events, bounces) = tokio::join!(client.events(Some(domain)), bounces);
         let disconnects = events.ok().map(|listed| {
             let mut events = listed.events;
             events

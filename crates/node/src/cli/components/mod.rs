@@ -14,15 +14,15 @@ use switchyard_registry::cluster_api::StatusResponse;
 use switchyard_registry::registry_api::{Component, ListRequest};
 use tokio::time::{Instant, sleep};
 
-use super::api_client::{ApiClient, ComponentListing, block_on};
-use super::api_target;
+use super::api_client::{ApiClient, ComponentListing};
+use super::api_target::with_client;
 use super::args::{ComponentsArgs, ComponentsCommand, DisconnectArgs, DrainInstanceArgs};
 use super::exit::CommandError;
 use super::output::{TextTable, print, print_json};
 use crate::admin::traffic::RowKind;
 use crate::admin::traffic::proto::{
     Connection, ConnectionsRequest, ConnectionsResponse, DisconnectRequest, DrainInstanceRequest,
-    Queue, WaitingResponse,
+    Queue, WaitingRequest, WaitingResponse,
 };
 use crate::process::stderr_line;
 use history::DomainHistory;
@@ -35,9 +35,7 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
         Some(ComponentsCommand::Release(args)) => return release::run(args),
         None => {}
     }
-    let target = api_target::resolve(&args.api)?;
-    let (listing, mut waiting, mut traffic, history) = block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let (listing, mut waiting, mut traffic, history) = with_client(&args.api, async |client| {
         let listing = client.list(request(args)).await?;
         if let Some(node) = &args.node
             && listing.components.is_empty()
@@ -48,7 +46,12 @@ pub(crate) fn run(args: &ComponentsArgs) -> Result<(), CommandError> {
             args.domain.as_ref().map(Domain::to_string),
             args.node.clone(),
         );
-        let waiting = client.waiting(domain.clone(), at.clone());
+        let queues = WaitingRequest {
+            domain: domain.clone(),
+            at: at.clone(),
+            node: 0,
+        };
+        let waiting = async { client.call(client.traffic().waiting(queues)).await };
         let traffic = client.connections(ConnectionsRequest {
             domain,
             at,
@@ -198,15 +201,14 @@ fn describe_waiting(waiting: &WaitingResponse) -> String {
 /// Closes the connections of a component, and dismisses its awaited instances. Fails if there were
 /// none, or if some may remain.
 fn disconnect(args: &DisconnectArgs) -> Result<(), CommandError> {
-    let (target, domain) = (api_target::resolve(&args.api)?, &args.domain);
-    Ok(block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let domain = &args.domain;
+    with_client(&args.api, async |client| {
         let request = DisconnectRequest {
             domain: domain.to_string(),
             at: args.node.clone(),
             node: 0,
         };
-        let done = client.disconnect(request).await?;
+        let done = client.call(client.traffic().disconnect(request)).await?;
         if args.api.json {
             print_json(&done)?;
         } else {
@@ -232,7 +234,7 @@ fn disconnect(args: &DisconnectArgs) -> Result<(), CommandError> {
             bail!(not_connected_message(&client, args).await?);
         }
         Ok(())
-    })?)
+    })
 }
 
 async fn not_connected_message(
@@ -270,22 +272,16 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Drains an instance and waits until it has disconnected.
 fn drain(args: &DrainInstanceArgs) -> Result<(), CommandError> {
-    let (target, domain, instance) = (
-        api_target::resolve(&args.api)?,
-        args.domain.as_str(),
-        &args.instance,
-    );
-    Ok(block_on(async {
-        let client = ApiClient::connect(target).await?;
+    let (domain, instance) = (args.domain.as_str(), &args.instance);
+    with_client(&args.api, async |client| {
         let deadline = Instant::now() + Duration::from_secs(args.seconds.into());
-        client
-            .drain_instance(DrainInstanceRequest {
-                domain: domain.to_owned(),
-                instance: instance.clone(),
-                seconds: args.seconds,
-                node: 0,
-            })
-            .await?;
+        let drain = DrainInstanceRequest {
+            domain: domain.to_owned(),
+            instance: instance.clone(),
+            seconds: args.seconds,
+            node: 0,
+        };
+        client.call(client.traffic().drain_instance(drain)).await?;
         let remaining = loop {
             let request = ListRequest {
                 domain: Some(domain.to_owned()),
@@ -316,7 +312,7 @@ fn drain(args: &DrainInstanceArgs) -> Result<(), CommandError> {
         print(&format!(
             "instance {instance} of {domain} {outcome}; instances remaining: {remaining}\n"
         ))
-    })?)
+    })
 }
 
 #[cfg(test)]

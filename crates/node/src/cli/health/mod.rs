@@ -29,6 +29,8 @@ use super::args::{CliCommand, HealthArgs};
 use super::connect::{self, ConnectArgs};
 use super::exit::CommandError;
 use super::output::print;
+use crate::admin::status::proto::CheckRequest;
+use crate::admin::status::proto::status_client::StatusClient;
 use crate::admin::traffic::proto::{Remote, RemotesRequest};
 use crate::admin::verdict::{DomainState, Fault, uplinks_in};
 use crate::config;
@@ -87,7 +89,8 @@ async fn check_api(config: &NodeConfig, domain: Option<&Domain>) -> anyhow::Resu
 }
 
 async fn check_domain_via_api(client: &ApiClient, domain: &Domain) -> anyhow::Result<()> {
-    let status = client.check_domain(domain).await?;
+    let (mut checks, domain) = (StatusClient::new(client.channel()), domain.to_string());
+    let status = client.call(checks.check(CheckRequest { domain })).await?;
     match status.level() {
         DomainState::Ok | DomainState::Warning => print("ready\n"),
         DomainState::Unknown | DomainState::Down => {
@@ -158,8 +161,9 @@ const UPLINKS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The uplink warnings for `cluster status`. Empty if the node does not list its streams.
 pub(super) async fn uplink_warnings(client: &ApiClient) -> Vec<String> {
-    match timeout(UPLINKS_TIMEOUT, client.remotes(RemotesRequest::default())).await {
-        Ok(Ok(remotes)) => uplink_faults(&remotes.streams),
+    let mut traffic = client.traffic();
+    match timeout(UPLINKS_TIMEOUT, traffic.remotes(RemotesRequest::default())).await {
+        Ok(Ok(remotes)) => uplink_faults(&remotes.get_ref().streams),
         _ => Vec::new(),
     }
 }
