@@ -5,8 +5,7 @@ use std::fmt;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The messages from one component to the other, with at most [`WINDOW`] in flight.
@@ -16,9 +15,7 @@ pub(crate) struct MessageFlow {
     pub(crate) from: &'static str,
     /// Domain of the receiver.
     pub(crate) to: &'static str,
-    state: Mutex<State>,
-    /// Notified on every change of `state`.
-    progress: Notify,
+    state: watch::Sender<State>,
 }
 
 #[derive(Debug, Default)]
@@ -38,27 +35,30 @@ impl MessageFlow {
         Self {
             from,
             to,
-            state: Mutex::default(),
-            progress: Notify::new(),
+            state: watch::Sender::default(),
         }
     }
 
     /// Waits for room in the window, and returns as many messages as fit. `None` once the flow is
     /// stopped.
     pub(crate) async fn next_messages(&self) -> Option<String> {
-        self.wait_for(|state| {
-            if state.stopped {
-                return Some(None);
-            }
-            let room = WINDOW - state.tracker.open();
-            (room > 0).then(|| Some(self.messages((0..room).map(|_| state.tracker.send()))))
-        })
-        .await
+        self.wait_for(|state| state.stopped || state.tracker.open.len() < WINDOW)
+            .await;
+        let mut messages = None;
+        self.state.send_modify(
+            |State {
+                 stopped, tracker, ..
+             }| {
+                let numbers = (tracker.open.len()..WINDOW).map(|_| tracker.send());
+                messages = (!*stopped).then(|| self.messages(numbers));
+            },
+        );
+        messages
     }
 
     /// Stops sending, which makes the count of sent messages final.
     pub(crate) fn stop(&self) {
-        self.change(|state| state.stopped = true);
+        self.state.send_modify(|state| state.stopped = true);
     }
 
     /// Records the arrival of messages.
@@ -66,7 +66,7 @@ impl MessageFlow {
         if numbers.is_empty() {
             return;
         }
-        self.change(|state| {
+        self.state.send_modify(|state| {
             let now = Instant::now();
             let pause = now - state.last_arrival.replace(now).unwrap_or(now);
             state.longest_pause = state.longest_pause.max(pause);
@@ -78,67 +78,55 @@ impl MessageFlow {
 
     /// Records a bounce.
     pub(crate) fn bounced(&self, number: u64) {
-        self.change(|state| state.tracker.bounced(number));
+        self.state
+            .send_modify(|state| state.tracker.bounced(number));
     }
 
     /// Permits bounces, because a node is about to be killed.
     pub(crate) fn allow_bounces(&self) {
-        self.change(|state| state.tracker.allow_bounces());
+        self.state
+            .send_modify(|state| state.tracker.may_bounce = true);
     }
 
     /// Records a fault.
     pub(crate) fn fault(&self, what: String) {
-        self.change(|state| state.tracker.fault(what));
+        self.state.send_modify(|state| state.tracker.fault(what));
     }
 
     /// Waits until every sent message has arrived or bounced, or a fault occurs.
     pub(crate) async fn drained(&self) {
-        self.wait_for(|state| {
-            (state.tracker.open() == 0 || state.tracker.first_fault().is_some()).then_some(())
-        })
-        .await;
+        self.wait_for(|state| state.tracker.open.is_empty() || state.tracker.fault.is_some())
+            .await;
     }
 
     /// Waits for the first fault.
     pub(crate) async fn failed(&self) -> String {
-        let fault = self.wait_for(|state| state.tracker.first_fault().map(str::to_owned));
-        format!("{} to {}: {}", self.from, self.to, fault.await)
+        self.wait_for(|state| state.tracker.fault.is_some()).await;
+        self.result().err().unwrap_or_default()
     }
 
     /// The longest time between two arrivals.
     pub(crate) fn longest_pause(&self) -> Duration {
-        self.state.lock().longest_pause
+        self.state.borrow().longest_pause
     }
 
     /// The number of messages received.
     pub(crate) fn received(&self) -> u64 {
-        self.state.lock().tracker.received()
+        self.state.borrow().tracker.arrived
     }
 
     /// A summary of the outcomes, or the fault.
     pub(crate) fn result(&self) -> Result<String, String> {
-        let (tracker, Self { from, to, .. }) = (&self.state.lock().tracker, self);
+        let (tracker, Self { from, to, .. }) = (&self.state.borrow().tracker, self);
         match tracker.result() {
             Ok(()) => Ok(format!("{from} to {to}: {tracker}")),
             Err(fault) => Err(format!("{from} to {to}: {fault}")),
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock());
-        self.progress.notify_waiters();
-    }
-
-    /// Waits until `check` returns `Some` for the state.
-    async fn wait_for<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
-        loop {
-            // Created before the check, so that a change right after it is not missed.
-            let progress = self.progress.notified();
-            if let Some(value) = check(&mut self.state.lock()) {
-                return value;
-            }
-            progress.await;
-        }
+    async fn wait_for(&self, check: impl FnMut(&State) -> bool) {
+        // Cannot fail: `self` holds the sender.
+        drop(self.state.subscribe().wait_for(check).await);
     }
 
     fn messages(&self, numbers: impl Iterator<Item = u64>) -> String {
@@ -209,31 +197,14 @@ impl DeliveryTracker {
         self.bounces += 1;
     }
 
-    const fn allow_bounces(&mut self) {
-        self.may_bounce = true;
-    }
-
     /// Records a fault, unless there already is one.
     fn fault(&mut self, what: String) {
         self.fault.get_or_insert(what);
     }
 
-    const fn received(&self) -> u64 {
-        self.arrived
-    }
-
-    /// The number of messages without an outcome.
-    fn open(&self) -> usize {
-        self.open.len()
-    }
-
-    fn first_fault(&self) -> Option<&str> {
-        self.fault.as_deref()
-    }
-
     /// Succeeds if some message arrived, every message has an outcome, and there was no fault.
     fn result(&self) -> Result<(), String> {
-        match (&self.fault, self.open()) {
+        match (&self.fault, self.open.len()) {
             (Some(fault), _) => Err(fault.clone()),
             (None, 0) if self.arrived == 0 => Err("no message arrived".to_owned()),
             (None, 0) => Ok(()),
@@ -244,7 +215,7 @@ impl DeliveryTracker {
 
 impl fmt::Display for DeliveryTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (arrived, lost) = (self.arrived, self.open());
+        let (arrived, lost) = (self.arrived, self.open.len());
         let bounced = self.only_bounced.len() as u64;
         let both = self.bounces - bounced;
         writeln!(f, "{} messages", self.sent)?;
@@ -299,7 +270,7 @@ mod tests {
         assert_eq!([(); 3].map(|()| tracker.send()), [1, 2, 3]);
         for event in events {
             match event {
-                0 => tracker.allow_bounces(),
+                0 => tracker.may_bounce = true,
                 1.. => tracker.arrived(event.unsigned_abs()),
                 _ => tracker.bounced(event.unsigned_abs()),
             }

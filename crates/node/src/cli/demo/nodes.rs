@@ -217,33 +217,25 @@ pub(crate) const PASSWORD: &str = "demo";
 
 const NODES: usize = 3;
 
-/// The preferred ports of the first node. The other nodes use the following numbers.
-const DEFAULT_PORTS: NodePorts<u16> = NodePorts {
-    peers: 7371,
-    api: 7381,
-    http: 7391,
-    components: 8881,
-};
-
 /// The name and addresses of one node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodePlan {
     /// `node.name`
     pub(crate) name: String,
-    pub(crate) ports: NodePorts<SocketAddr>,
+    pub(crate) ports: NodePorts,
 }
 
-/// The ports, or addresses, of one node.
+/// The addresses of one node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct NodePorts<T> {
+pub(crate) struct NodePorts {
     /// `cluster.listen`
-    pub(crate) peers: T,
+    pub(crate) peers: SocketAddr,
     /// `api.listen`
-    pub(crate) api: T,
+    pub(crate) api: SocketAddr,
     /// `http.listen`
-    pub(crate) http: T,
+    pub(crate) http: SocketAddr,
     /// `listen.component.port`
-    pub(crate) components: T,
+    pub(crate) components: SocketAddr,
 }
 
 /// Chooses ports for all nodes: the defaults, or ephemeral ones if any default is in use.
@@ -265,10 +257,10 @@ fn plan_with(port: impl Fn(u16, u16) -> u16) -> io::Result<Vec<NodePlan>> {
         Ok(NodePlan {
             name: format!("node{}", index + 1),
             ports: NodePorts {
-                peers: take(port(DEFAULT_PORTS.peers, index))?,
-                api: take(port(DEFAULT_PORTS.api, index))?,
-                http: take(port(DEFAULT_PORTS.http, index))?,
-                components: take(port(DEFAULT_PORTS.components, index))?,
+                peers: take(port(7371, index))?,
+                api: take(port(7381, index))?,
+                http: take(port(7391, index))?,
+                components: take(port(8881, index))?,
             },
         })
     };
