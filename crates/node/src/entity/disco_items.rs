@@ -2,18 +2,16 @@
 //! Set Management (XEP-0059).
 
 use std::collections::BTreeSet;
-use std::io;
 use std::ops::Range;
 
 use quick_xml::escape::escape;
-use quick_xml::events::{BytesStart, BytesText, Event};
+use quick_xml::events::{BytesStart, Event};
 use quick_xml::name::{Namespace, ResolveResult};
 use quick_xml::reader::NsReader;
 use switchyard_listener::Domain;
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_registry::{DomainKey, Registration};
 
-use super::iq::PayloadWriter;
 use crate::config::Disco;
 
 pub(super) const DISCO_ITEMS_NS: &str = "http://jabber.org/protocol/disco#items";
@@ -78,33 +76,25 @@ impl ItemList {
         self.offset(page.end) - self.offset(page.start)
     }
 
-    /// Writes a page. Adds a `<set/>` if the request had one, or the page is not the whole list.
-    pub(super) fn write(
-        &self,
-        page: &Range<usize>,
-        has_set: bool,
-        writer: &mut PayloadWriter,
-    ) -> io::Result<()> {
+    /// A page, with a `<set/>` if the request had one, or the page is not the whole list.
+    pub(super) fn payload(&self, page: &Range<usize>, has_set: bool) -> String {
         let items = self.offset(page.start)..self.offset(page.end);
         let items = self.xml.get(items).unwrap_or_default();
-        let count = self.addresses.len();
-        let position = (has_set || page.len() < count).then(|| PageInfo {
-            ends: self.ends_of(page),
-            count,
-        });
-        writer
-            .create_element("query")
-            .with_attribute(("xmlns", DISCO_ITEMS_NS))
-            .write_inner_content(|query| {
-                query.get_mut().extend_from_slice(items.as_bytes());
-                position.map_or(Ok(()), |position| position.write(query))
-            })?;
-        Ok(())
+        let (count, mut set) = (self.addresses.len(), String::new());
+        if has_set || page.len() < count {
+            let ends = self.ends_of(page).map(|(first, last)| {
+                let (first, last, index) = (escape(first), escape(last), page.start);
+                format!(r#"<first index="{index}">{first}</first><last>{last}</last>"#)
+            });
+            let ends = ends.unwrap_or_default();
+            set = format!(r#"<set xmlns="{RSM_NS}">{ends}<count>{count}</count></set>"#);
+        }
+        format!(r#"<query xmlns="{DISCO_ITEMS_NS}">{items}{set}</query>"#)
     }
 
-    fn ends_of(&self, page: &Range<usize>) -> Option<(&str, &str, usize)> {
+    fn ends_of(&self, page: &Range<usize>) -> Option<(&str, &str)> {
         let addresses = self.addresses.get(page.clone())?;
-        Some((addresses.first()?, addresses.last()?, page.start))
+        Some((addresses.first()?, addresses.last()?))
     }
 
     /// The start offset of an item in `xml`.
@@ -125,15 +115,6 @@ pub(super) struct PageRequest {
     pub(super) after: Option<String>,
     /// The request pages backwards or by index, which is not supported.
     pub(super) is_unsupported: bool,
-}
-
-/// The position of a page in the whole list.
-#[derive(Debug)]
-struct PageInfo<'a> {
-    /// The first and the last item, and the position of the first, unless the page is empty.
-    ends: Option<(&'a str, &'a str, usize)>,
-    /// Items in the whole list.
-    count: usize,
 }
 
 impl PageRequest {
@@ -163,28 +144,6 @@ impl PageRequest {
             }
         }
         paging
-    }
-}
-
-impl PageInfo<'_> {
-    /// Writes the `<set/>` of a response.
-    fn write(&self, writer: &mut PayloadWriter) -> io::Result<()> {
-        writer
-            .create_element("set")
-            .with_attribute(("xmlns", RSM_NS))
-            .write_inner_content(|set| {
-                if let Some((first, last, index)) = self.ends {
-                    set.create_element("first")
-                        .with_attribute(("index", index.to_string().as_str()))
-                        .write_text_content(BytesText::new(first))?;
-                    set.create_element("last")
-                        .write_text_content(BytesText::new(last))?;
-                }
-                set.create_element("count")
-                    .write_text_content(BytesText::new(&self.count.to_string()))?;
-                Ok(())
-            })?;
-        Ok(())
     }
 }
 
@@ -226,11 +185,9 @@ mod tests {
             loop {
                 let page = items.page(&paging);
                 assert_eq!(page.start, seen);
-                let mut writer = PayloadWriter::new(Vec::new());
-                items.write(&page, false, &mut writer).unwrap();
-                assert!(writer.into_inner().len() < PAGE_BYTES + 1024);
+                assert!(items.payload(&page, false).len() < PAGE_BYTES + 1024);
                 seen = page.end;
-                let Some((_, last, _)) = items.ends_of(&page) else {
+                let Some((_, last)) = items.ends_of(&page) else {
                     break;
                 };
                 paging.after = Some(last.to_owned());

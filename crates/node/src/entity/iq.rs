@@ -1,13 +1,10 @@
 //! Parses an iq request, and writes the envelope of its result.
 
-use std::io;
-
 use bytes::Bytes;
 use quick_xml::XmlVersion;
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
-use quick_xml::writer::Writer;
 
 /// The addresses and payload element of an iq request.
 #[derive(Debug, Default)]
@@ -48,6 +45,15 @@ impl IqRequest {
         }
     }
 
+    /// The result with `payload`, addressed to the sender (RFC 6120 §8.2.3).
+    pub(super) fn result(&self, payload: &str) -> Bytes {
+        let mut tag = BytesStart::new("iq").with_attributes([("type", "result")]);
+        for (name, value) in [("from", &self.to), ("to", &self.from), ("id", &self.id)] {
+            tag.extend_attributes(value.as_deref().map(|value| (name, value)));
+        }
+        ["<", &tag, ">", payload, "</iq>"].concat().into()
+    }
+
     fn read_addresses(&mut self, start: &BytesStart<'_>) -> Option<()> {
         self.from = attribute(start, "from")?;
         self.to = attribute(start, "to")?;
@@ -79,42 +85,5 @@ fn attribute(start: &BytesStart<'_>, name: &str) -> Option<Option<String>> {
                 .into_owned(),
         )),
         None => Some(None),
-    }
-}
-
-/// The envelope of an iq result.
-#[derive(Debug)]
-pub(super) struct IqResult<'a> {
-    attributes: Vec<(&'static str, &'a str)>,
-}
-
-pub(super) type PayloadWriter = Writer<Vec<u8>>;
-
-impl<'a> IqResult<'a> {
-    /// The result for `query`, addressed to its sender (RFC 6120 §8.2.3).
-    pub(super) fn to(query: &'a IqRequest) -> Self {
-        let addresses = [("from", &query.to), ("to", &query.from), ("id", &query.id)];
-        let mut attributes = vec![("type", "result")];
-        attributes.extend(
-            addresses
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value.as_deref()?))),
-        );
-        Self { attributes }
-    }
-
-    /// Serialises the stanza, with the content that `payload` writes. `length` estimates that
-    /// content's size, for preallocation.
-    pub(super) fn with(
-        self,
-        length: usize,
-        payload: impl FnOnce(&mut PayloadWriter) -> io::Result<()>,
-    ) -> io::Result<Bytes> {
-        let mut writer = Writer::new(Vec::with_capacity(512 + length));
-        writer
-            .create_element("iq")
-            .with_attributes(self.attributes)
-            .write_inner_content(payload)?;
-        Ok(writer.into_inner().into())
     }
 }

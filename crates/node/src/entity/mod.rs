@@ -17,7 +17,7 @@ use switchyard_listener::{Domain, Outbox, StanzaCondition};
 use tokio::time::Instant;
 
 use self::disco_items::PageRequest;
-use self::iq::{IqRequest, IqResult};
+use self::iq::IqRequest;
 use self::item_cache::{ComponentTable, ItemCache, ItemListKey};
 use crate::config::Disco;
 
@@ -55,13 +55,6 @@ pub(crate) enum EntityResponse {
     Error(StanzaCondition, &'static str),
 }
 
-impl EntityResponse {
-    const FAILED: Self = Self::Error(
-        StanzaCondition::InternalServerError,
-        "the answer could not be written",
-    );
-}
-
 impl Entity {
     /// Creates an entity whose uptime starts now.
     pub(crate) fn new(disco: Disco) -> Self {
@@ -94,9 +87,8 @@ impl Entity {
         if !(request.is_get && request.to_bare_host) {
             return UNKNOWN;
         }
-        let reply = IqResult::to(&query);
         let disco = self.disco.load_full();
-        let written = match (query.namespace.as_str(), query.name.as_str()) {
+        let payload = match (query.namespace.as_str(), query.name.as_str()) {
             (info::DISCO_INFO_NS | disco_items::DISCO_ITEMS_NS, "query")
                 if query.node.is_some() =>
             {
@@ -105,27 +97,23 @@ impl Entity {
                     "there is no such node here",
                 );
             }
-            (info::DISCO_INFO_NS, "query") => reply.with(0, |writer| {
-                info::write_disco_info(writer, &disco.server_info)
-            }),
+            (info::DISCO_INFO_NS, "query") => info::disco_info(&disco.server_info),
             (disco_items::DISCO_ITEMS_NS, "query") => {
-                return self.items(request, reply, disco, table, requester).await;
+                return self.items(request, &query, disco, table, requester).await;
             }
-            (info::PING_NS, "ping") => reply.with(0, |_| Ok(())),
-            (info::VERSION_NS, "query") => reply.with(0, info::write_version),
-            (info::UPTIME_NS, "query") => reply.with(0, |writer| {
-                info::write_uptime(writer, self.started.elapsed())
-            }),
+            (info::PING_NS, "ping") => String::new(),
+            (info::VERSION_NS, "query") => info::version(),
+            (info::UPTIME_NS, "query") => info::uptime(self.started.elapsed()),
             _ => return UNKNOWN,
         };
-        written.map_or(EntityResponse::FAILED, EntityResponse::Result)
+        EntityResponse::Result(query.result(&payload))
     }
 
     /// Lists the components of the cluster (contract H2), in pages if there are many.
     async fn items(
         &self,
         request: EntityRequest<'_>,
-        reply: IqResult<'_>,
+        query: &IqRequest,
         settings: Arc<Disco>,
         table: &Arc<impl ComponentTable>,
         requester: &Outbox,
@@ -144,14 +132,14 @@ impl Entity {
             host: request.host.clone(),
         };
         let Some(items) = self.item_cache.get(key, table).await else {
-            return EntityResponse::FAILED;
+            let text = "the answer could not be written";
+            return EntityResponse::Error(StanzaCondition::InternalServerError, text);
         };
         let page = items.page(&paging);
         let length = items.length(&page);
         requester.wait_for_room(length).await;
         self.item_cache.throttle(length).await;
-        let written = reply.with(length, |writer| items.write(&page, paging.has_set, writer));
-        written.map_or(EntityResponse::FAILED, EntityResponse::Result)
+        EntityResponse::Result(query.result(&items.payload(&page, paging.has_set)))
     }
 }
 
