@@ -2,7 +2,7 @@
 //! nodes in time order.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::stream::{BoxStream, poll_fn};
 use futures::{StreamExt, TryFutureExt};
@@ -18,7 +18,7 @@ use super::fan_out::{FanOut, PEER_TIMEOUT};
 use super::proto::traffic_client::TrafficClient;
 use super::proto::{TraceRequest, TraceResponse, TraceStep};
 use crate::task::spawn;
-use crate::telemetry::trace::{JidPattern, Trace, TraceFilter, TraceRecord};
+use crate::telemetry::trace::{JidPattern, Trace, TraceFilter};
 
 /// The default and the maximum duration of a trace.
 const DEFAULT_SECONDS: u32 = 60;
@@ -198,9 +198,10 @@ pub(super) fn local_reports(trace: Trace, node: String) -> TraceReports {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let report = move |_| {
         let ended = || Status::aborted("too many traces: this one, the oldest, was stopped");
-        let (seen, omitted) = trace.take().ok_or_else(ended)?;
+        let (mut steps, omitted) = trace.take().ok_or_else(ended)?;
+        steps.iter_mut().for_each(|it| it.node.clone_from(&node));
         Ok(TraceResponse {
-            steps: seen.into_iter().map(|it| step(it, &node)).collect(),
+            steps,
             omitted,
             nodes: vec![node.clone()],
             silent: Vec::new(),
@@ -209,24 +210,6 @@ pub(super) fn local_reports(trace: Trace, node: String) -> TraceReports {
     poll_fn(move |cx| ticks.poll_tick(cx).map(Some))
         .map(report)
         .boxed()
-}
-
-fn step(seen: TraceRecord, node: &str) -> TraceStep {
-    let time = seen.time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    TraceStep {
-        time_us: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
-        node: node.to_owned(),
-        step: seen.event.step.to_string(),
-        detail: seen.event.detail,
-        error: seen.event.error,
-        stanza: seen.name,
-        from: seen.from,
-        to: seen.to,
-        id: seen.id,
-        r#type: seen.kind,
-        bytes: seen.bytes as u64,
-        payload: seen.payload,
-    }
 }
 
 /// Merges the reports of all nodes in time order. No I/O.

@@ -1,9 +1,11 @@
 //! The steps of a stanza, and the record that a trace keeps of each.
 
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use switchyard_listener::xml::unescape_attribute;
 use switchyard_listener::{Span, Stanza, StanzaCondition, Tree, may_bounce};
+
+use crate::telemetry::proto::TraceStep;
 
 /// Longer attribute values are truncated.
 const MAX_ATTRIBUTE_CHARS: usize = 256;
@@ -45,20 +47,6 @@ pub(crate) struct TraceEvent {
     pub(crate) error: String,
 }
 
-/// One recorded step of one stanza.
-#[derive(Debug)]
-pub(crate) struct TraceRecord {
-    pub(crate) time: SystemTime,
-    pub(crate) event: TraceEvent,
-    pub(crate) name: String,
-    pub(crate) from: String,
-    pub(crate) to: String,
-    pub(crate) id: String,
-    pub(crate) kind: String,
-    pub(crate) bytes: usize,
-    pub(crate) payload: String,
-}
-
 impl TraceEvent {
     pub(crate) fn new(step: TraceAction, detail: impl Into<String>) -> Self {
         Self {
@@ -77,7 +65,8 @@ impl TraceEvent {
     }
 }
 
-impl TraceRecord {
+impl TraceStep {
+    /// Leaves `node` empty.
     pub(super) fn new(
         time: SystemTime,
         mut event: TraceEvent,
@@ -97,38 +86,42 @@ impl TraceRecord {
         if kind == "error" && event.error.is_empty() {
             event.error = condition(front).unwrap_or_default();
         }
+        let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             payload: match with_payload && event.step == TraceAction::Received {
                 true => String::from_utf8_lossy(front).into_owned(),
                 false => String::new(),
             },
-            time,
-            event,
-            name: text(Some(stanza.name)),
+            time_us: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
+            node: String::new(),
+            step: event.step.to_string(),
+            detail: event.detail,
+            error: event.error,
+            stanza: text(Some(stanza.name)),
             from: text(stanza.from),
             to: text(stanza.to),
             id: text(stanza.id),
-            kind,
-            bytes: whole.len(),
+            r#type: kind,
+            bytes: whole.len() as u64,
         }
     }
 
     /// The record's cost against the limits: the bytes that it stores, plus those parsed to build
     /// it.
     pub(super) fn cost(&self) -> usize {
-        let parsed = if self.kind == "error" {
-            self.bytes.min(MAX_PAYLOAD_BYTES)
+        let parsed = if self.r#type == "error" {
+            (self.bytes as usize).min(MAX_PAYLOAD_BYTES)
         } else {
             0
         };
         let texts = [
-            &self.name,
+            &self.stanza,
             &self.from,
             &self.to,
             &self.id,
-            &self.kind,
+            &self.r#type,
             &self.payload,
-            &self.event.detail,
+            &self.detail,
         ];
         parsed + texts.map(String::len).iter().sum::<usize>()
     }

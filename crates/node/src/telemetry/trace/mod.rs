@@ -5,6 +5,6 @@ mod event;
 mod filter;
 mod tracer;
 
-pub(crate) use event::{TraceAction, TraceEvent, TraceRecord};
+pub(crate) use event::{TraceAction, TraceEvent};
 pub(crate) use filter::{JidPattern, TraceFilter};
 pub(crate) use tracer::{PendingStep, Trace, TraceAccess, Tracer};

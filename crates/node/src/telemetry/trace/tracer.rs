@@ -12,9 +12,10 @@ use switchyard_listener::system::{self, HashMap, RandomState};
 use switchyard_listener::{Delivery, Stanza, jid};
 use tokio::time::Instant;
 
-use super::event::{TraceEvent, TraceRecord};
+use super::event::TraceEvent;
 use super::filter::TraceFilter;
 use crate::stanzas::stanzas_in;
+use crate::telemetry::proto::TraceStep;
 
 /// Concurrent traces per pool.
 const MAX_TRACES: usize = 8;
@@ -193,7 +194,7 @@ impl TracePool {
             for stanza in tap.filter.select(buffer, stanzas) {
                 let event = cached.get_or_insert_with(event);
                 let record =
-                    || TraceRecord::new(time, event.clone(), buffer, stanza, tap.with_payload);
+                    || TraceStep::new(time, event.clone(), buffer, stanza, tap.with_payload);
                 tap.recording.lock().add(began, record);
             }
         }
@@ -224,7 +225,7 @@ impl PendingStep<'_> {
 impl Trace {
     /// Takes the new records, and an upper bound on the number of omitted steps. Returns `None` if
     /// the trace was evicted.
-    pub(crate) fn take(&self) -> Option<(Vec<TraceRecord>, u64)> {
+    pub(crate) fn take(&self) -> Option<(Vec<TraceStep>, u64)> {
         Some(self.tap.upgrade()?.recording.lock().take())
     }
 }
@@ -244,7 +245,7 @@ impl Drop for Trace {
 /// The unread records of a trace.
 #[derive(Debug, Default)]
 struct Recording {
-    records: Vec<TraceRecord>,
+    records: Vec<TraceStep>,
     kept: usize,
     omitted: u64,
     /// The cost recorded in the second that ends at `until`.
@@ -254,7 +255,7 @@ struct Recording {
 
 impl Recording {
     /// Stores the result of `record`, or counts it as omitted if a limit is reached.
-    fn add(&mut self, now: Instant, record: impl FnOnce() -> TraceRecord) {
+    fn add(&mut self, now: Instant, record: impl FnOnce() -> TraceStep) {
         if self.until.is_none_or(|until| now >= until) {
             (self.recorded, self.until) = (0, Some(now + Duration::from_secs(1)));
         }
@@ -273,7 +274,7 @@ impl Recording {
     }
 
     /// Takes the records and the number of omitted steps.
-    fn take(&mut self) -> (Vec<TraceRecord>, u64) {
+    fn take(&mut self) -> (Vec<TraceStep>, u64) {
         self.kept = 0;
         (
             std::mem::take(&mut self.records),
