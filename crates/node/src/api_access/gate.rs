@@ -78,12 +78,6 @@ impl ApiGate {
         self.quota.unsent()
     }
 
-    fn check(&self, call: &ApiCall) -> Result<(), Denial> {
-        let access = Arc::clone(&self.access.borrow());
-        let checked = call.check(&access);
-        checked.inspect_err(|denial| self.record_denial(denial, &call.caller, &call.path))
-    }
-
     fn record_denial(&self, denial: &Denial, caller: &Caller, path: &str) {
         let count = match denial {
             Denial::NeedsAdmin => &self.permission_denied,
@@ -124,10 +118,11 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
     let call = ApiCall::of(&request);
     // Subscribe before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
-    if let Err(denial) = gate.check(&call) {
+    let access = Arc::clone(&gate.access.borrow());
+    if let Err(denial) = call.check(&access) {
+        gate.record_denial(&denial, &call.caller, &call.path);
         return Status::from(denial).into_http();
     }
-    let access = Arc::clone(&gate.access.borrow());
     let token = call.valid_token(&access);
     let permit = match gate.quota.acquire(&call.caller, token) {
         Ok(permit) => permit,
@@ -148,7 +143,15 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
         owner.advertise(&mut headers);
         response.headers_mut().extend(headers.into_headers());
     }
-    response.map(|response| Body::new(GuardedBody::new(response, call, changes, unsent)))
+    response.map(|response| {
+        Body::new(GuardedBody {
+            response,
+            call,
+            changes,
+            unsent,
+            is_finished: false,
+        })
+    })
 }
 
 /// The path and credentials of one call.
@@ -201,21 +204,6 @@ struct GuardedBody {
 }
 
 impl GuardedBody {
-    fn new(
-        response: Body,
-        call: ApiCall,
-        changes: WatchStream<Arc<ApiAccess>>,
-        unsent: Arc<UnsentBytes>,
-    ) -> Self {
-        Self {
-            response,
-            call,
-            changes,
-            unsent,
-            is_finished: false,
-        }
-    }
-
     /// Ready once changed rules deny the call.
     fn poll_denied(&mut self, cx: &mut Context<'_>) -> Poll<Denial> {
         while let Poll::Ready(Some(access)) = Pin::new(&mut self.changes).poll_next(cx) {

@@ -261,15 +261,6 @@ impl CallPermit {
     fn unsent_limit(&self) -> usize {
         (MAX_UNSENT_BYTES.saturating_sub(self.quota.unsent()) / UNSENT_DIVISOR).max(1)
     }
-
-    fn add_unsent(&self, bytes: usize) {
-        self.quota.unsent.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    /// Releases bytes that were sent or discarded.
-    fn remove_unsent(&self, bytes: usize) {
-        self.quota.unsent.fetch_sub(bytes, Ordering::Relaxed);
-    }
 }
 
 impl Drop for CallPermit {
@@ -329,7 +320,7 @@ impl UnsentBytes {
             return bytes;
         }
         self.bytes.fetch_add(bytes.len(), Ordering::Release);
-        self.permit.add_unsent(bytes.len());
+        (self.permit.quota.unsent).fetch_add(bytes.len(), Ordering::Relaxed);
         Bytes::from_owner(TrackedChunk {
             bytes,
             unsent: Arc::clone(self),
@@ -347,7 +338,7 @@ impl Drop for TrackedChunk {
     fn drop(&mut self) {
         let length = self.bytes.len();
         self.unsent.bytes.fetch_sub(length, Ordering::Release);
-        self.unsent.permit.remove_unsent(length);
+        (self.unsent.permit.quota.unsent).fetch_sub(length, Ordering::Relaxed);
         self.unsent.waker.wake();
     }
 }
