@@ -201,12 +201,7 @@ fn read(
         let message = "general.routing_modules leaves out \"ejabberd_s2s\": components cannot send to remote servers";
         diagnostics.warning(root.offset_of("general"), message);
     }
-    let context = ListenerContext {
-        rules: &rules,
-        shapers: &shapers,
-        s2s: &s2s,
-    };
-    let (listeners, servers) = read_listeners(&mut root, &context, &mut addresses, diagnostics);
+    let (listeners, servers) = read_listeners(&mut root, &rules, &shapers, &s2s, &mut addresses);
     let own = listeners.iter().map(|listener| listener.config.address);
     let mut checks = UplinkChecks::new(hosts, own);
     let mut uplinks = UplinkSection::read_all(&mut root, &mut checks);
@@ -261,19 +256,13 @@ fn read(
     })
 }
 
-/// The other sections that listeners refer to.
-struct ListenerContext<'a> {
-    rules: &'a AccessRules<'a>,
-    shapers: &'a Shapers<'a>,
-    s2s: &'a s2s::S2sSection,
-}
-
 /// Reads `[listen]`. An invalid listener is reported and omitted.
 fn read_listeners(
     root: &mut Section<'_>,
-    context: &ListenerContext<'_>,
+    rules: &AccessRules<'_>,
+    shapers: &Shapers<'_>,
+    s2s: &s2s::S2sSection,
     addresses: &mut ListenAddresses,
-    diagnostics: &Diagnostics,
 ) -> (Vec<ComponentListener>, Vec<ServerListener>) {
     // MongooseIM requires a secret on each listener.
     let needs_secret = mongooseim::is_mongooseim_file(root) && !root.has("component");
@@ -291,20 +280,10 @@ fn read_listeners(
     let mut reserve = |section: &mut Section<'_>, name| {
         let address = read_address(section)?;
         let reuse_port = section.optional("reuse_port", boolean).unwrap_or(false);
-        addresses.add(
-            address,
-            reuse_port,
-            name,
-            section.offset_of("port"),
-            diagnostics,
-        );
+        let at = section.offset_of("port");
+        addresses.add(address, reuse_port, name, at, section.diagnostics());
         Some(address)
     };
-    let ListenerContext {
-        rules,
-        shapers,
-        s2s,
-    } = context;
     let (mut listeners, mut servers) = (Vec::new(), Vec::new());
     for mut section in components {
         let address = reserve(&mut section, "[[listen.component]]");

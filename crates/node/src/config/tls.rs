@@ -197,6 +197,19 @@ pub(super) fn read_identity(
     )
 }
 
+/// As [`read_identity`], for an s2s section. `Some(None)`: it has no `certfile`.
+pub(super) fn read_optional_identity(
+    section: &mut Section<'_>,
+    digest: &mut DefaultHasher,
+) -> Option<Option<Identity>> {
+    if section.value("certfile").is_some() {
+        return read_identity(section, AcceptVersion1::WithWarning, digest).map(Some);
+    }
+    let no_effect = "it has no effect without certfile";
+    section.skip(&["keyfile", "password"], no_effect);
+    Some(None)
+}
+
 /// Builds an identity from a certificate file and a key file, which may be the same file.
 pub(super) fn identity_of(
     section: &Section<'_>,

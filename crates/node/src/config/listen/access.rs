@@ -238,13 +238,6 @@ struct UnsupportedRegexp {
     reason: String,
 }
 
-/// A pattern of a class.
-struct Pattern {
-    scope: Match,
-    tests: Vec<(JidPart, PartTest)>,
-    unsupported: Vec<UnsupportedRegexp>,
-}
-
 /// The advice for an unsupported regular expression.
 const REMEDY: &str = "write it without that, as several patterns, or as a glob";
 
@@ -337,22 +330,24 @@ impl<'a> Acl<'a> {
 impl Class {
     fn read(patterns: Vec<Section<'_>>, hosts: &Arc<[Domain]>) -> Self {
         let mut has_current_domain_alone = false;
-        let mut all_unsupported = Vec::new();
+        let mut unsupported = Vec::new();
         let mut class = Vec::with_capacity(patterns.len());
-        for pattern in patterns {
-            let Pattern {
-                scope,
-                tests,
-                unsupported,
-            } = Pattern::read(pattern);
-            all_unsupported.extend(unsupported);
+        for mut section in patterns {
+            let scope = section
+                .optional("match", one_of)
+                .unwrap_or(Match::CurrentDomain);
+            let mut tests = Vec::new();
+            for keys in &PARTS {
+                tests.extend(keys.read(&mut section, &mut unsupported));
+            }
+            section.finish();
             has_current_domain_alone |= scope == Match::CurrentDomain && tests.is_empty();
             class.push(AccessPattern::new(scope.to_scope(hosts), tests));
         }
         Self {
             class: AccessClass::Patterns(class.into()),
             has_current_domain_alone,
-            unsupported: all_unsupported,
+            unsupported,
             is_used: Cell::new(false),
         }
     }
@@ -367,42 +362,32 @@ impl Class {
     }
 }
 
-impl Pattern {
-    fn read(mut section: Section<'_>) -> Self {
-        let scope = section.optional("match", one_of);
-        let mut pattern = Self {
-            scope: scope.unwrap_or(Match::CurrentDomain),
-            tests: Vec::new(),
-            unsupported: Vec::new(),
-        };
-        for keys in &PARTS {
-            pattern.read_part(&mut section, keys);
-        }
-        section.finish();
-        pattern
-    }
-
-    fn read_part(&mut self, section: &mut Section<'_>, keys: &PartKeys) {
-        let part = keys.part;
-        let is = section.optional(keys.is, |value| {
+impl PartKeys {
+    fn read(
+        &self,
+        section: &mut Section<'_>,
+        unsupported: &mut Vec<UnsupportedRegexp>,
+    ) -> Vec<(JidPart, PartTest)> {
+        let part = self.part;
+        let is = section.optional(self.is, |value| {
             or_reject(value, PartTest::is(part, string(value)?))
         });
-        let regexp = section.optional(keys.regexp, |value| {
+        let regexp = section.optional(self.regexp, |value| {
             Ok((value.at(), PartTest::regexp(string(value)?)))
         });
-        let glob = section.optional(keys.glob, |value| {
+        let glob = section.optional(self.glob, |value| {
             or_reject(value, PartTest::glob(part, string(value)?))
         });
         let regexp = regexp.and_then(|(at, test)| match test {
             Ok(test) => Some(test),
             Err(error) => {
-                let reason = section.keyed_message(keys.regexp, &error);
-                self.unsupported.push(UnsupportedRegexp { at, reason });
+                let reason = section.keyed_message(self.regexp, &error);
+                unsupported.push(UnsupportedRegexp { at, reason });
                 None
             }
         });
         let tests = [is, regexp, glob].into_iter().flatten();
-        self.tests.extend(tests.map(|test| (part, test)));
+        tests.map(|test| (part, test)).collect()
     }
 }
 

@@ -14,8 +14,7 @@ use super::outgoing::read_server_proof;
 use crate::config::listen::{SERVER_KEYS, Shapers, skip_erlang_options};
 use crate::config::parser::{FromFiles, Section, boolean};
 use crate::config::tls::{
-    AcceptVersion1, VerifyMode, read_ciphers, read_identity, read_versions,
-    warn_about_server_options,
+    VerifyMode, read_ciphers, read_optional_identity, read_versions, warn_about_server_options,
 };
 
 /// `[[listen.s2s]]`: a port for remote servers.
@@ -121,15 +120,7 @@ fn read_tls(
     certificates: Option<&Certificates>,
     digest: &mut DefaultHasher,
 ) -> Option<ServerPort> {
-    let own = if section.value("certfile").is_some() {
-        Some(read_identity(section, AcceptVersion1::WithWarning, digest))
-    } else {
-        section.skip(
-            &["keyfile", "password"],
-            "it has no effect without certfile",
-        );
-        None
-    };
+    let own = read_optional_identity(section, digest);
     let dialback = section.optional("dialback", boolean).unwrap_or(false);
     let proof = read_server_proof(section, digest);
     let suites = read_ciphers(section);
@@ -144,11 +135,7 @@ fn read_tls(
     section.skip(&["session_tickets"], "s2s sessions are never resumed");
     (mode as u8, verify as u8, dialback).hash(digest);
     format!("{:?}", (&versions, &suites)).hash(digest);
-    let own = match own {
-        Some(own) => Some(own?),
-        None => None,
-    };
-    let certificates = certificates?.with(own);
+    let certificates = certificates?.with(own?);
     let identity = certificates.first()?.clone();
     let tls = build(
         section,

@@ -16,8 +16,7 @@ use crate::config::parser::{
     set, string, text, unsigned_or_infinity,
 };
 use crate::config::tls::{
-    AcceptVersion1, VerifyMode, read_cas, read_ciphers, read_identity, read_versions,
-    skip_library_options,
+    VerifyMode, read_cas, read_ciphers, read_optional_identity, read_versions, skip_library_options,
 };
 use crate::federation::{AddressScope, FederationPolicy, FederationSettings, ServerAddress};
 
@@ -198,20 +197,7 @@ pub(in crate::config) fn read_tls(
     if legacy.ciphers.is_some() && section.has("ciphers") {
         section.error_at_key("ciphers", "s2s.ciphers is also set: keep only one of them");
     }
-    let own = match section.value("certfile").is_some() {
-        true => Some(read_identity(
-            &mut section,
-            AcceptVersion1::WithWarning,
-            digest,
-        )),
-        false => {
-            section.skip(
-                &["keyfile", "password"],
-                "it has no effect without certfile",
-            );
-            None
-        }
-    };
+    let own = read_optional_identity(&mut section, digest);
     let proof = match verify {
         VerifyMode::None => {
             let no_effect = "it has no effect with verify_mode = \"none\"";
@@ -258,10 +244,7 @@ pub(in crate::config) fn read_tls(
             versions: versions?,
             ciphers: suites.unwrap_or_default(),
         },
-        own: match own {
-            Some(own) => Some(own?),
-            None => None,
-        },
+        own: own?,
     })
 }
 
