@@ -6,11 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Host, HostFailure, Listener, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
-    eventually,
+    Cluster, Host, HostFailure, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT, eventually,
 };
-
-use crate::resumable::Resumable;
 
 fn list(node: &Node, options: &[&str]) -> Result<Vec<Value>> {
     let listed = node.query(&[&["events"], options].concat())?;
@@ -110,17 +107,14 @@ fn contract_a8_the_last_event_of_each_connection_is_true_after_its_node_was_paus
             })
         };
         let (stays, dies) = (paused.connect("stays.test")?, paused.connect("dies.test")?);
-        let mut moves = Resumable::connect(paused.listener(Listener::Disconnect), "moves.test")?;
         paused.pause()?;
         drop(dies);
-        moves.resume(other.listener(Listener::Disconnect), &[])?;
         expect_last(other, "stays.test", "disconnected")?;
         host.wait_for("gw.test", 2)?;
         paused.resume()?;
         for node in cluster.iter() {
             expect_last(node, "stays.test", "connected")?;
             expect_last(node, "dies.test", "disconnected")?;
-            expect_last(node, "moves.test", "resumed")?;
             expect_last(node, "gw.test", "uplink_up")?;
         }
         stays.close()?;

@@ -7,9 +7,6 @@ use switchyard_listener::system::HashMap;
 use super::event::EventKind;
 use super::proto::Event;
 
-/// An end that follows the resumption of its instance by more than this was noticed late.
-const LATE_MS: u64 = 1000;
-
 /// Ends the cause of an event whose time is only the earliest possible one.
 pub(super) const UNOBSERVED: &str = " at this time or later, unseen by any running node";
 
@@ -126,42 +123,8 @@ impl Timeline {
         events
     }
 
-    /// A paused node reports the end of a connection when it wakes, although the instance has long
-    /// resumed elsewhere. Every copy gives that end the time of the resumption.
-    fn backdate_late_ends(&mut self) {
-        let events = || self.events.values().map(|(_, event)| event);
-        let mut resumptions = HashMap::<_, Vec<_>>::default();
-        for event in events().filter(|event| event.is(EventKind::Resumed)) {
-            resumptions
-                .entry((&event.domain, &event.instance))
-                .or_default()
-                .push(event.time_ms);
-        }
-        resumptions
-            .values_mut()
-            .for_each(|times| times.sort_unstable());
-        let late = Vec::from_iter(
-            events()
-                .filter(|event| event.is_ending())
-                .filter_map(|end| {
-                    let times = resumptions.get(&(&end.domain, &end.instance))?;
-                    let start = self.get(&format!("{}/start", end.id.strip_suffix("/end")?))?;
-                    let next = *times.get(times.partition_point(|time| *time <= start.time_ms))?;
-                    (end.time_ms.saturating_sub(next) > LATE_MS).then(|| (end.id.clone(), next))
-                }),
-        );
-        for (id, time) in late {
-            self.events
-                .entry(id)
-                .and_modify(|(_, end)| end.time_ms = time);
-        }
-    }
-
     fn trim(&mut self) {
         let has_changed = std::mem::replace(&mut self.trimmed, self.position) < self.position;
-        if has_changed {
-            self.backdate_late_ends();
-        }
         if !has_changed || self.events.len() <= self.retention.latest {
             return;
         }
