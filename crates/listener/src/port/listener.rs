@@ -127,12 +127,6 @@ impl Listener {
         self.handle.local_addr()
     }
 
-    /// The listener's counters.
-    #[must_use]
-    pub fn metrics(&self) -> Arc<ListenerMetrics> {
-        self.handle.metrics()
-    }
-
     /// A handle to reconfigure or remove the listener while it serves.
     #[must_use]
     pub fn handle(&self) -> ListenerHandle {

@@ -156,7 +156,7 @@ impl Fixture {
         let shutdown = CancellationToken::new();
         Self {
             address: listener.local_addr(),
-            metrics: listener.metrics(),
+            metrics: listener.handle().metrics(),
             handle: listener.handle(),
             switch: Arc::clone(&switch),
             shutdown: shutdown.clone(),
