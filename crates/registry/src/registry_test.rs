@@ -13,7 +13,6 @@ use tonic::Code;
 use crate::cluster::SubmitError;
 use crate::dialer::TcpDialer;
 use crate::pb::peer as pb;
-use crate::raft::ReplicaState;
 use crate::registry::wait_for_raft_exit;
 use crate::table::{CommandBatch, TableCommand};
 use crate::{
@@ -258,24 +257,4 @@ async fn a_drain_is_tracked_only_while_a_client_waits() {
     let drained = drained.expect("nobody waits").unwrap();
     assert_eq!(drained.unwrap_err().code(), Code::Cancelled);
     registry.leave().await;
-}
-
-/// Single-threaded, so that `join` is cancelled right after its entry is applied.
-#[tokio::test]
-async fn contract_r5_a_node_that_stops_while_joining_leaves_gracefully() {
-    let dir = tempfile::tempdir().unwrap();
-    let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
-    let incarnation = || {
-        let own = registry.node_id();
-        let read = |state: &ReplicaState| state.table.node(own)?.incarnation;
-        registry.core.replica.read(read)
-    };
-    let mut applied = registry.core.replica.applied();
-    tokio::select! {
-        biased;
-        _ = applied.wait_for(|_| incarnation().is_some()) => {}
-        joined = registry.join() => panic!("it has heard of it: {joined:?}"),
-    }
-    registry.leave().await;
-    assert_eq!(incarnation(), None);
 }

@@ -1,7 +1,5 @@
 //! Begins and ends this node's incarnations, by committing `NodeJoined` and `NodeLeft`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::{Core, SubmitError, find_leader};
 use crate::joining::{JoinError, JoinRequester, until_vote_unneeded};
 use crate::progress::Progress;
-use crate::raft::ReplicaState;
 use crate::table::{CommandBatch, NodeRecord, TableCommand};
 use crate::{ClusterVersion, Incarnation};
 
@@ -32,8 +29,6 @@ pub(crate) struct Lifecycle {
     state: watch::Sender<IncarnationState>,
     /// Cancelled when the node leaves, after which no incarnation begins.
     leaving: CancellationToken,
-    /// A `NodeJoined` was submitted, and may be committed without this node knowing.
-    may_have_begun: Arc<AtomicBool>,
 }
 
 /// Limit for one attempt to join, after which progress is logged.
@@ -73,7 +68,6 @@ impl Lifecycle {
             core,
             state,
             leaving: CancellationToken::new(),
-            may_have_begun: Arc::default(),
         }
     }
 
@@ -142,13 +136,8 @@ impl Lifecycle {
                 return;
             }
             let deadline = Instant::now() + self.core.config.timings.leave;
-            let incarnation = match current {
-                Some(incarnation) => incarnation,
-                None => match self.unconfirmed_incarnation(deadline).await {
-                    Some(incarnation) => incarnation,
-                    None => return,
-                },
-            };
+            // An incarnation that this node has not seen begin has no rows, and ends with its lease.
+            let Some(incarnation) = current else { return };
             let batch = CommandBatch::from(TableCommand::NodeLeft { node, incarnation });
             // `submit` waits until it is applied here too, which no longer matters.
             match timeout_at(deadline, self.core.submit(&batch, deadline)).await {
@@ -167,17 +156,6 @@ impl Lifecycle {
         })
     }
 
-    /// The incarnation, if any, of a `NodeJoined` that was in flight when the node began to leave.
-    async fn unconfirmed_incarnation(&self, deadline: Instant) -> Option<Incarnation> {
-        if !self.may_have_begun.load(Ordering::Relaxed) {
-            return None;
-        }
-        // Boxed: this path is rare, and the enclosing futures are deeply nested already.
-        Box::pin(self.core.read_index(deadline)).await.ok()?;
-        let read = |state: &ReplicaState| state.table.node(self.core.id())?.incarnation;
-        self.core.replica.read(read)
-    }
-
     /// Commits `NodeJoined`, retrying without a deadline.
     async fn announce(&self) -> Result<Incarnation, JoinError> {
         loop {
@@ -187,7 +165,6 @@ impl Lifecycle {
                 boot.map_err(|error| JoinError::Storage(self.core.storage_failure(error)))?;
             let node = self.core.id();
             let batch = announcement(&self.core, boot);
-            self.may_have_begun.store(true, Ordering::Relaxed);
             self.submit_with_retries(&batch).await?;
             let replica = &self.core.replica;
             match replica.read(|state| AnnouncementOutcome::read(state.table.node(node), boot)) {
@@ -290,7 +267,7 @@ mod tests {
             boot,
             incarnation,
             sequence: 0,
-            hosts: Arc::default(),
+            hosts: Default::default(),
             secret: Default::default(),
             version: ClusterVersion::CURRENT,
         };
