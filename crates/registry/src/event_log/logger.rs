@@ -5,17 +5,15 @@ use std::sync::Arc;
 
 use openraft::RaftMetrics;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::event;
 use super::event::{ClusterEvent, NamedNode, VoterCount};
 use crate::cluster::Core;
-use crate::raft::{RaftMember, Replica, ReplicaState};
+use crate::raft::{RaftMember, ReplicaState};
 use crate::table::{Delta, FullRow, TableChange};
 use crate::{Incarnation, NodeId};
-
-type RaftNodeMetrics = RaftMetrics<u64, RaftMember>;
 
 /// Logs cluster events from this node's first incarnation on, which skips the entries that it
 /// replays to catch up. Returns when the table is closed.
@@ -26,92 +24,35 @@ pub(crate) async fn log_events(core: Core, mut alive: watch::Receiver<Option<Inc
     let mut metrics = core.raft.metrics();
     let mut quorum = core.quorum.subscribe();
     let (joined, mut deltas) = core.replica.read_and_subscribe(joined_nodes);
-    let mut key = ViewKey::of(&core, &metrics.borrow_and_update());
-    let view = view(&core, &metrics.borrow());
-    log_overview(core.id(), incarnation, &view, &joined);
-    let mut logger = EventLogger::new(core.id(), view, joined);
+    let first = view(&core, &metrics.borrow_and_update());
+    log_overview(core.id(), incarnation, &first, &joined);
+    let mut logger = EventLogger::new(core.id(), first);
     loop {
-        let events = tokio::select! {
-            delta = deltas.recv() => match handle_delta(&mut logger, &core.replica, &mut deltas, delta) {
-                Some(events) => events,
-                None => return,
+        let delta = tokio::select! {
+            delta = deltas.recv() => match delta {
+                Ok(delta) => Some(delta),
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return,
             },
-            changed = either_changed(&mut metrics, &mut quorum) => {
-                if changed.is_err() {
-                    return;
-                }
-                let metrics = metrics.borrow_and_update().clone();
-                let now = ViewKey::of(&core, &metrics);
-                if now == key {
-                    continue;
-                }
-                key = now;
-                logger.on_view(self::view(&core, &metrics), Instant::now())
-            }
+            Ok(()) = metrics.changed() => None,
+            Ok(()) = quorum.changed() => None,
+        };
+        let events = match delta {
+            Some(delta) => logger.on_delta(&delta, &core.replica.read(joined_nodes)),
+            None => logger.on_view(view(&core, &metrics.borrow_and_update()), Instant::now()),
         };
         events.iter().for_each(ClusterEvent::log);
     }
 }
 
-/// The events of the next delta, or `None` if the channel is closed. After a lag, the missed events
-/// are skipped and the joined nodes are read again.
-pub(super) fn handle_delta(
-    logger: &mut EventLogger,
-    replica: &Replica,
-    deltas: &mut broadcast::Receiver<Arc<Delta>>,
-    next: Result<Arc<Delta>, RecvError>,
-) -> Option<Vec<ClusterEvent>> {
-    match next {
-        Ok(delta) => Some(logger.on_delta(&delta)),
-        Err(RecvError::Lagged(_)) => {
-            let joined;
-            (joined, *deltas) = replica.read_and_subscribe(joined_nodes);
-            logger.catch_up(joined);
-            Some(Vec::new())
-        }
-        Err(RecvError::Closed) => None,
-    }
-}
-
 /// The nodes that have a current incarnation.
-fn joined_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
+pub(super) fn joined_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
     let nodes = state.table.nodes();
     let joined = nodes.filter(|(_, row)| row.incarnation.is_some());
     joined.map(|(id, _)| id).collect()
 }
 
-async fn either_changed(
-    metrics: &mut watch::Receiver<RaftNodeMetrics>,
-    quorum: &mut watch::Receiver<bool>,
-) -> Result<(), RecvError> {
-    let changed = tokio::select! {
-        changed = metrics.changed() => changed,
-        changed = quorum.changed() => changed,
-    };
-    changed.map_err(|_| RecvError::Closed)
-}
-
-/// The parts of the metrics that can cause an event. Avoids building a view for every log entry.
-#[derive(PartialEq, Eq)]
-struct ViewKey {
-    leader: Option<u64>,
-    term: u64,
-    membership: Option<openraft::LogId<u64>>,
-    is_quorum_lost: bool,
-}
-
-impl ViewKey {
-    fn of(core: &Core, metrics: &RaftNodeMetrics) -> Self {
-        Self {
-            leader: metrics.current_leader,
-            term: metrics.current_term,
-            membership: *metrics.membership_config.log_id(),
-            is_quorum_lost: core.quorum.is_lost(),
-        }
-    }
-}
-
-fn view(core: &Core, metrics: &RaftNodeMetrics) -> LoggedMembership {
+fn view(core: &Core, metrics: &RaftMetrics<u64, RaftMember>) -> LoggedMembership {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let is_silent = |id: &NodeId| *id != core.id() && core.peers.is_unreachable(id.0);
@@ -156,8 +97,6 @@ fn log_overview(
 pub(crate) struct EventLogger {
     own: NodeId,
     seen: LoggedMembership,
-    /// The nodes that have a current incarnation.
-    joined: BTreeSet<NodeId>,
     quorum_lost_at: Option<Instant>,
 }
 
@@ -177,71 +116,48 @@ pub(crate) struct LoggedMembership {
 // === impl EventLogger ===
 
 impl EventLogger {
-    /// A logger for the node `own`, starting from `view` and the `joined` nodes.
-    pub(crate) fn new(own: NodeId, view: LoggedMembership, joined: BTreeSet<NodeId>) -> Self {
+    /// A logger for the node `own`, starting from `view`.
+    pub(crate) fn new(own: NodeId, view: LoggedMembership) -> Self {
         Self {
             own,
             seen: view,
-            joined,
             quorum_lost_at: None,
         }
     }
 
-    /// Replaces the joined nodes after missed deltas.
-    fn catch_up(&mut self, joined: BTreeSet<NodeId>) {
-        self.joined = joined;
-    }
-
-    /// The events caused by one log entry.
-    pub(crate) fn on_delta(&mut self, delta: &Delta) -> Vec<ClusterEvent> {
-        let changes = delta.changes.iter();
-        changes
-            .filter_map(|change| self.on_change(delta, change))
-            .collect()
-    }
-
-    fn on_change(&mut self, delta: &Delta, change: &TableChange) -> Option<ClusterEvent> {
-        match change {
-            TableChange::NodeJoined { id, info } => {
-                self.joined.insert(*id);
-                (*id != self.own).then(|| ClusterEvent::Joined {
-                    node: named(*id, &info.name),
-                    incarnation: info.incarnation,
-                    address: Arc::clone(&info.address),
-                })
-            }
+    /// The events caused by one log entry. `joined` has the nodes that are in the table now.
+    pub(crate) fn on_delta(&self, delta: &Delta, joined: &BTreeSet<NodeId>) -> Vec<ClusterEvent> {
+        let events = delta.changes.iter().filter_map(|change| match change {
+            TableChange::NodeJoined { id, info } if *id != self.own => Some(ClusterEvent::Joined {
+                node: named(*id, &info.name),
+                incarnation: info.incarnation,
+                address: Arc::clone(&info.address),
+            }),
             TableChange::NodeGone {
                 id,
                 incarnation,
                 name,
                 ending,
-            } => {
-                self.joined.remove(id);
+            } if *id != self.own => {
                 let is_own_row = |change: &&TableChange| {
                     matches!(change, TableChange::Removed(FullRow { registration, .. })
                         if (registration.node, registration.incarnation) == (*id, *incarnation)
                             && registration.name.domain.is_domain())
                 };
-                (*id != self.own).then(|| ClusterEvent::Gone {
+                Some(ClusterEvent::Gone {
                     node: named(*id, name),
                     incarnation: *incarnation,
                     ending: *ending,
                     registrations: delta.changes.iter().filter(is_own_row).count(),
-                    voters: self.voters(),
+                    voters: VoterCount {
+                        up: self.seen.voters.intersection(joined).count(),
+                        of: self.seen.voters.len(),
+                    },
                 })
             }
-            TableChange::Added(_)
-            | TableChange::Updated(_)
-            | TableChange::Removed(_)
-            | TableChange::Awaited(_) => None,
-        }
-    }
-
-    fn voters(&self) -> VoterCount {
-        VoterCount {
-            up: self.seen.voters.intersection(&self.joined).count(),
-            of: self.seen.voters.len(),
-        }
+            _ => None,
+        });
+        events.collect()
     }
 
     /// The events that lead from the previous view to `new`.

@@ -4,16 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use openraft::{CommittedLeaderId, LogId};
 use tokio::time::Instant;
 
 use super::event::{ClusterEvent, NamedNode, VoterCount};
-use super::logger::{EventLogger, LoggedMembership, handle_delta, named};
-use crate::raft::{MAX_HISTORY_DELTAS, Replica};
-use crate::table::{
-    CommandBatch, Delta, IncarnationEnd, Name, RegistryTable, RowChange, RowChanges, TableCommand,
-};
+use super::logger::{EventLogger, LoggedMembership, joined_nodes, named};
+use crate::raft::ReplicaState;
+use crate::table::{Delta, IncarnationEnd, Name, RowChange, RowChanges, TableCommand};
 use crate::{Claim, DomainKey, Incarnation, NewRegistration, NodeId, RegistrationId};
 
 const OWN: NodeId = NodeId(1);
@@ -41,7 +37,7 @@ fn node(id: u64) -> NamedNode {
 }
 
 fn logger(members: &str) -> EventLogger {
-    EventLogger::new(OWN, view(members, Some((1, 5))), BTreeSet::from([OWN]))
+    EventLogger::new(OWN, view(members, Some((1, 5))))
 }
 
 fn join(node: u64, boot: u64) -> TableCommand {
@@ -73,13 +69,15 @@ fn register(node: u64, incarnation: u64, domain: &str) -> TableCommand {
 }
 
 /// The events of `log`, applied from index 1.
-fn events_of(logger: &mut EventLogger, log: &[TableCommand]) -> Vec<ClusterEvent> {
-    let mut table = RegistryTable::default();
+fn events_of(logger: &EventLogger, log: &[TableCommand]) -> Vec<ClusterEvent> {
+    let mut state = ReplicaState::default();
     let mut events = Vec::new();
     for (index, command) in (1..).zip(log) {
         let mut delta = Delta::new(index);
-        table.apply(index, command, &mut delta);
-        events.extend(logger.on_delta(&delta));
+        state.table.apply(index, command, &mut delta);
+        let mut joined = joined_nodes(&state);
+        joined.insert(OWN);
+        events.extend(logger.on_delta(&delta, &joined));
     }
     events
 }
@@ -94,7 +92,7 @@ fn joined(node: u64, incarnation: u64) -> ClusterEvent {
 
 #[test]
 fn incarnations_are_logged_with_their_registrations() {
-    let mut logger = logger("VVV");
+    let logger = logger("VVV");
     let log = [
         join(2, 1),
         register(2, 1, "a.example"),
@@ -125,11 +123,11 @@ fn incarnations_are_logged_with_their_registrations() {
         joined(2, 1),
         joined(3, 3),
         gone(2, 1, IncarnationEnd::LeaseExpired, 1, 2),
-        gone(3, 3, IncarnationEnd::Rejoined, 1, 1),
+        gone(3, 3, IncarnationEnd::Rejoined, 1, 2),
         joined(3, 6),
         gone(3, 6, IncarnationEnd::Left, 0, 1),
     ];
-    assert_eq!(events_of(&mut logger, &log), expected);
+    assert_eq!(events_of(&logger, &log), expected);
 }
 
 #[test]
@@ -139,7 +137,7 @@ fn a_node_does_not_log_its_own_incarnations() {
         name: "n1".to_owned(),
     };
     let log = [join(1, 1), join(1, 2), removed];
-    assert_eq!(events_of(&mut logger("V"), &log), []);
+    assert_eq!(events_of(&logger("V"), &log), []);
 }
 
 #[test]
@@ -224,34 +222,4 @@ fn leader_and_quorum_changes_are_logged() {
         matches!(events[..], [ClusterEvent::MemberRemoved { .. }]),
         "{events:?}"
     );
-}
-
-/// More deltas arrive than the channel holds. The count of live voters must still be right.
-#[test]
-fn live_voters_are_recounted_after_a_lag() {
-    let replica = Replica::new();
-    let mut logger = logger("VVV");
-    let mut deltas = replica.deltas();
-    let mut index = 0;
-    let mut apply = |command: TableCommand| {
-        index += 1;
-        let log_id = LogId::new(CommittedLeaderId::new(1, 1), index);
-        replica.apply(log_id, None, Some(&CommandBatch::from(command)));
-    };
-    (1..=3).for_each(|node| apply(join(node, 1)));
-    (0..=MAX_HISTORY_DELTAS as u64).for_each(|boot| apply(join(2, boot + 2)));
-    let mut handle_next = || {
-        let next = deltas.recv().now_or_never().unwrap();
-        handle_delta(&mut logger, &replica, &mut deltas, next).unwrap()
-    };
-    assert_eq!(handle_next(), []);
-    apply(TableCommand::NodeLeft {
-        node: NodeId(3),
-        incarnation: Incarnation(3),
-    });
-    let events = handle_next();
-    let [ClusterEvent::Gone { voters, .. }] = &events[..] else {
-        panic!("{events:?}");
-    };
-    assert_eq!(*voters, VoterCount { up: 2, of: 3 });
 }
