@@ -5,7 +5,6 @@ use std::iter;
 
 use tokio::sync::oneshot;
 
-use crate::record::UplinkTopic;
 use crate::table::{ComponentRow, Delta, FullRow, Loss, RegistryTable, RowChange, TableChange};
 use crate::{
     DomainKey, Hold, InstanceRequest, Name, NewRegistration, NodeId, Placement, Policy,
@@ -240,12 +239,11 @@ impl DesiredRows {
         entry.is_some_and(|entry| entry.has(id))
     }
 
-    /// The number of names with a pending or accepted registration, other than backlogs.
+    /// The number of names with a pending or accepted registration.
     pub(crate) fn len(&self) -> usize {
-        let is_backlog = |name: &Name| UplinkTopic::Backlog.uplink_in(name).is_some();
-        let entries = self.names.iter().filter(|(name, _)| !is_backlog(name));
-        entries
-            .filter(|(_, entry)| !entry.locals.is_empty())
+        self.names
+            .values()
+            .filter(|entry| !entry.locals.is_empty())
             .count()
     }
 

@@ -15,8 +15,8 @@ use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
 use crate::incarnation::IncarnationState;
 use crate::raft::ReplicaState;
-use crate::table::{CommandBatch, Delta, Loss, RowChanges, TableCommand};
-use crate::{Hold, Incarnation, InstanceRequest, Name, NewRegistration, Placement, RegistrationId};
+use crate::table::{CommandBatch, Loss, RowChanges, TableCommand};
+use crate::{Incarnation, InstanceRequest, Name, NewRegistration, Placement, RegistrationId};
 
 /// Keeps the table in line with the registrations of this node's components.
 #[derive(Clone)]
@@ -94,8 +94,7 @@ impl Reconciler {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let (name, id) = (new.name.clone(), new.id);
         let (reply, mut outcome) = oneshot::channel();
-        self.desired.lock().request(new, placement, instance, reply);
-        self.dirty.notify_one();
+        self.change(|rows| rows.request(new, placement, instance, reply));
         tokio::select! {
             biased;
             outcome = &mut outcome => return outcome.unwrap_or(Err(RegistrationError::Stopped)),
@@ -117,42 +116,12 @@ impl Reconciler {
         // The outcome may have arrived meanwhile.
         let outcome = outcome.try_recv();
         let outcome = outcome.unwrap_or(Err(RegistrationError::NoQuorum));
-        outcome.inspect_err(|_| self.unregister(&name, id))
+        outcome.inspect_err(|_| self.change(|rows| rows.release(&name, id)))
     }
 
-    /// See [`crate::Registry::unregister`].
-    pub(crate) fn unregister(&self, name: &Name, id: RegistrationId) {
-        self.desired.lock().release(name, id);
-        self.dirty.notify_one();
-    }
-
-    /// See [`crate::Registry::unregister_with_hold`].
-    pub(crate) fn release_with_hold(&self, name: &Name, id: RegistrationId, hold: Hold) {
-        self.desired.lock().release_with_hold(name, id, hold);
-        self.dirty.notify_one();
-    }
-
-    /// See [`crate::Registry::cancel_succession`].
-    pub(crate) fn cancel_succession(&self, name: &Name, id: RegistrationId) {
-        self.desired.lock().cancel_succession(name, id);
-        self.dirty.notify_one();
-    }
-
-    /// See [`crate::Registry::drain_instance`].
-    pub(crate) fn drain(&self, name: &Name, id: RegistrationId) {
-        self.desired.lock().drain(name, id);
-        self.dirty.notify_one();
-    }
-
-    /// See [`crate::Registry::set_aside`].
-    pub(crate) fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
-        self.desired.lock().set_aside(name, id, is_aside);
-        self.dirty.notify_one();
-    }
-
-    /// See [`crate::Registry::set_hold`].
-    pub(crate) fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
-        self.desired.lock().set_hold(name, id, hold_ms);
+    /// Changes the desired rows. The table follows in the background.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut DesiredRows)) {
+        change(&mut self.desired.lock());
         self.dirty.notify_one();
     }
 
@@ -161,7 +130,7 @@ impl Reconciler {
         self.desired.lock().has(name, id)
     }
 
-    /// The number of names with a pending or accepted registration, other than backlogs.
+    /// The number of names with a pending or accepted registration.
     pub(crate) fn count(&self) -> usize {
         self.desired.lock().len()
     }
@@ -194,7 +163,10 @@ impl Reconciler {
         let mut deltas = self.core.replica.deltas();
         loop {
             match deltas.recv().await {
-                Ok(delta) => self.observe(&delta),
+                Ok(delta) => {
+                    let losses = self.desired.lock().follow(&delta);
+                    losses.iter().for_each(|it| self.publish(it));
+                }
                 Err(RecvError::Lagged(_)) => {
                     self.desired.lock().mark_all_dirty();
                 }
@@ -202,11 +174,6 @@ impl Reconciler {
             }
             self.dirty.notify_one();
         }
-    }
-
-    fn observe(&self, delta: &Delta) {
-        let losses = self.desired.lock().follow(delta);
-        losses.iter().for_each(|it| self.publish(it));
     }
 
     /// Proposes the missing changes in each incarnation of the node.

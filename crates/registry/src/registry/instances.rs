@@ -47,18 +47,20 @@ impl Registry {
 
     /// Marks an instance of this node as draining. The change may wait for a quorum.
     pub fn mark_draining(&self, name: &Name, id: RegistrationId) {
-        self.reconciler.drain(name, id);
+        self.reconciler.change(|rows| rows.drain(name, id));
     }
 
     /// Lists a row that has an instance record as draining, or returns it to service with its share.
     /// [`Self::unregister_with_hold`] returns it too. The change may wait for a quorum.
     pub fn set_aside(&self, name: &Name, id: RegistrationId, is_aside: bool) {
-        self.reconciler.set_aside(name, id, is_aside);
+        self.reconciler
+            .change(|rows| rows.set_aside(name, id, is_aside));
     }
 
     /// Changes the hold of a row that has an instance record. The change may wait for a quorum.
     pub fn set_hold(&self, name: &Name, id: RegistrationId, hold_ms: u32) {
-        self.reconciler.set_hold(name, id, hold_ms);
+        self.reconciler
+            .change(|rows| rows.set_hold(name, id, hold_ms));
     }
 
     /// Reads this node's copy of the table, which does not change meanwhile.
@@ -154,13 +156,15 @@ impl Registry {
     /// Like [`Self::unregister`], but an instance with a record is awaited for `hold`. Returns
     /// before the change is committed.
     pub fn unregister_with_hold(&self, name: &Name, id: RegistrationId, hold: Hold) {
-        self.reconciler.release_with_hold(name, id, hold);
+        self.reconciler
+            .change(|rows| rows.release_with_hold(name, id, hold));
     }
 
     /// Turns a [pending successor](crate::Succession::HeirTo) into an independent instance, because
     /// its predecessor is alive after all.
     pub fn cancel_succession(&self, name: &Name, id: RegistrationId) {
-        self.reconciler.cancel_succession(name, id);
+        self.reconciler
+            .change(|rows| rows.cancel_succession(name, id));
     }
 
     /// The present or last connection of the instance of `name` that has `token`, according to this

@@ -374,7 +374,7 @@ impl Registry {
     /// Releases a name if `id` still holds it (contract R5). Returns at once, and retries in the
     /// background until the change is committed.
     pub fn unregister(&self, name: &Name, id: RegistrationId) {
-        self.reconciler.unregister(name, id);
+        self.reconciler.change(|rows| rows.release(name, id));
     }
 
     /// Performs a quorum read: waits until this node's table has everything committed before the
