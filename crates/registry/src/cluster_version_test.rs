@@ -94,7 +94,7 @@ async fn a_record_truncated_by_an_old_leader_routes_subdomains_and_is_completed_
         node: PEER,
         incarnation,
         sequence: 1,
-        changes: vec![RowChange::Register(prefix)],
+        changes: vec![RowChange::plain(prefix)],
     };
     submit(&registry, TableCommand::Changes(changes))
         .await

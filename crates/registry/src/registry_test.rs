@@ -123,7 +123,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
         node: registry.node_id(),
         incarnation,
         sequence: 1,
-        changes: vec![RowChange::Register(NewRegistration {
+        changes: vec![RowChange::plain(NewRegistration {
             name,
             id: RegistrationId(1),
             hidden: false,
@@ -179,7 +179,7 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
         node: other,
         incarnation: Incarnation(incarnation),
         sequence: 1,
-        changes: vec![RowChange::Register(NewRegistration {
+        changes: vec![RowChange::plain(NewRegistration {
             name: name.clone(),
             id: RegistrationId(7),
             hidden: false,

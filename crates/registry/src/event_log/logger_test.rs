@@ -57,7 +57,7 @@ fn register(node: u64, incarnation: u64, domain: &str) -> TableCommand {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),
         sequence: 1,
-        changes: vec![RowChange::Register(NewRegistration {
+        changes: vec![RowChange::plain(NewRegistration {
             name: Name::of_domain(DomainKey::prepared(domain)),
             id: RegistrationId(1),
             hidden: false,

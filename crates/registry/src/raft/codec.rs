@@ -290,8 +290,8 @@ impl TryFrom<pb::Command> for TableCommand {
 impl From<&RowChange> for pb::RowChange {
     fn from(change: &RowChange) -> Self {
         use pb::row_change::Kind;
-        let register = |new: &NewRegistration, placement, request| {
-            Kind::Register(pb::Register {
+        let kind = match change {
+            RowChange::Register(new, placement, request) => Kind::Register(pb::Register {
                 domain: new.name.domain.to_string(),
                 is_subdomain: new.name.is_subdomain,
                 connection: new.id.0,
@@ -299,30 +299,15 @@ impl From<&RowChange> for pb::RowChange {
                 internal: new.internal,
                 hold_ms: new.hold_ms,
                 claim: pb::Claim::from(new.claim).into(),
-                placement,
-                seat: request,
-            })
-        };
-        let unregister = |name: &Name, id: &RegistrationId, hold| {
-            Kind::Unregister(pb::Unregister {
+                placement: encode_placement(*placement),
+                seat: request.as_ref().map(Into::into),
+            }),
+            RowChange::Unregister(name, id, hold) => Kind::Unregister(pb::Unregister {
                 domain: name.domain.to_string(),
                 is_subdomain: name.is_subdomain,
                 connection: id.0,
-                vacancy: hold,
-            })
-        };
-        let kind = match change {
-            RowChange::Register(new) => register(new, None, None),
-            RowChange::RegisterPlaced(new, placement) => {
-                register(new, encode_placement(*placement), None)
-            }
-            RowChange::RegisterWithRecord(new, placement, request) => {
-                register(new, encode_placement(*placement), Some(request.into()))
-            }
-            RowChange::UnregisterWithHold { name, id, hold } => {
-                unregister(name, id, Some(hold.into()))
-            }
-            RowChange::Unregister { name, id } => unregister(name, id, None),
+                vacancy: hold.as_ref().map(Into::into),
+            }),
         };
         Self { kind: Some(kind) }
     }
@@ -343,22 +328,14 @@ impl TryFrom<pb::RowChange> for RowChange {
                     hold_ms: register.hold_ms,
                     claim: claim(register.claim)?,
                 };
-                let placement = placement(register.placement)?;
-                match register.seat {
-                    Some(request) => {
-                        Self::RegisterWithRecord(new, placement, InstanceRequest::decode(request)?)
-                    }
-                    None => Self::register(new, placement),
-                }
+                let request = register.seat.map(InstanceRequest::decode).transpose()?;
+                Self::Register(new, placement(register.placement)?, request)
             }
-            Kind::Unregister(unregister) => {
-                let name = name(&unregister.domain, unregister.is_subdomain)?;
-                let id = RegistrationId(unregister.connection);
-                match unregister.vacancy.map(Into::into) {
-                    Some(hold) => Self::UnregisterWithHold { name, id, hold },
-                    None => Self::Unregister { name, id },
-                }
-            }
+            Kind::Unregister(unregister) => Self::Unregister(
+                name(&unregister.domain, unregister.is_subdomain)?,
+                RegistrationId(unregister.connection),
+                unregister.vacancy.map(Into::into),
+            ),
         })
     }
 }

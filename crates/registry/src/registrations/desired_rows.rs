@@ -281,11 +281,7 @@ impl DesiredRows {
             let unwanted = entry.unwanted(view);
             proposal.changes.extend(unwanted.map(|id| {
                 let hold = entry.holds.iter().find(|it| it.0 == id);
-                let name = name.clone();
-                match hold {
-                    Some(&(_, hold)) => RowChange::UnregisterWithHold { name, id, hold },
-                    None => RowChange::Unregister { name, id },
-                }
+                RowChange::Unregister(name.clone(), id, hold.map(|it| it.1))
             }));
             proposal.names.push((
                 name.clone(),
@@ -552,12 +548,8 @@ impl LocalRegistration {
         {
             return change;
         }
-        match self.instance.as_deref() {
-            Some(request) => {
-                RowChange::RegisterWithRecord(self.new.clone(), self.placement, *request)
-            }
-            None => RowChange::register(self.new.clone(), self.placement),
-        }
+        let request = self.instance.as_deref().copied();
+        RowChange::Register(self.new.clone(), self.placement, request)
     }
 
     /// The change that returns its row to service, if that is draining. The table then
@@ -568,7 +560,7 @@ impl LocalRegistration {
         (placement.is_draining, request.succession) = (false, Succession::Any);
         row.placement
             .is_draining
-            .then(|| RowChange::RegisterWithRecord(self.new.clone(), placement, request))
+            .then(|| RowChange::Register(self.new.clone(), placement, Some(request)))
     }
 
     /// Whether this registration's `row` needs an update.

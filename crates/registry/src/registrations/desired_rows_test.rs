@@ -302,7 +302,7 @@ fn others_change() -> impl Strategy<Value = RowChange> {
     let id = || (1..4_u64).prop_map(RegistrationId);
     let hidden = false;
     prop_oneof![
-        (name(), id(), claim()).prop_map(move |(name, id, claim)| RowChange::Register(
+        (name(), id(), claim()).prop_map(move |(name, id, claim)| RowChange::plain(
             NewRegistration {
                 name,
                 id,
@@ -312,7 +312,7 @@ fn others_change() -> impl Strategy<Value = RowChange> {
                 claim
             }
         )),
-        (name(), id()).prop_map(|(name, id)| RowChange::Unregister { name, id }),
+        (name(), id()).prop_map(|(name, id)| RowChange::Unregister(name, id, None)),
     ]
 }
 

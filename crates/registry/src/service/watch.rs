@@ -462,7 +462,7 @@ mod tests {
     /// Registers `domains` at log index `index`.
     fn register_some(replica: &Replica, index: u64, domains: impl IntoIterator<Item = String>) {
         let change = |domain: String| {
-            RowChange::Register(NewRegistration {
+            RowChange::plain(NewRegistration {
                 name: Name::of_domain(DomainKey::prepared(domain)),
                 id: RegistrationId(index),
                 hidden: false,

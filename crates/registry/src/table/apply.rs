@@ -6,7 +6,7 @@ use super::command::{RowChange, RowChanges, TableCommand};
 use super::component_table::RegistryTable;
 use super::delta::{Delta, IncarnationEnd};
 use super::rows::{ComponentRow, NodeRecord, ServedHosts};
-use crate::{Claim, ClusterVersion, Hold, Incarnation, NodeId, Placement, Rank};
+use crate::{Claim, ClusterVersion, Hold, Incarnation, NodeId, Rank};
 
 impl RegistryTable {
     /// Applies the command at log index `revision` and appends its effects to `delta`.
@@ -155,17 +155,9 @@ impl RegistryTable {
         node.sequence = changes.sequence;
         for change in &changes.changes {
             let (new, placement, request) = match change {
-                RowChange::Register(new) => (new, Placement::default(), None),
-                RowChange::RegisterPlaced(new, placement) => (new, *placement, None),
-                RowChange::RegisterWithRecord(new, placement, request) => {
-                    (new, *placement, Some(*request))
-                }
-                RowChange::UnregisterWithHold { name, id, hold } => {
-                    self.disconnect(name, (changes.node, *id), Some(*hold), delta);
-                    continue;
-                }
-                RowChange::Unregister { name, id } => {
-                    self.disconnect(name, (changes.node, *id), None, delta);
+                RowChange::Register(new, placement, request) => (new, *placement, *request),
+                RowChange::Unregister(name, id, hold) => {
+                    self.disconnect(name, (changes.node, *id), *hold, delta);
                     continue;
                 }
             };

@@ -88,30 +88,19 @@ pub(crate) struct RowChanges {
 pub(crate) enum RowChange {
     /// Adds a row. It replaces the node's older registrations of the name, and those of other nodes
     /// if its claim says so. Names that share a domain count as one (see [`Name`]).
-    Register(NewRegistration),
-    /// Like [`Self::Register`], with a non-default placement. Repeating it can start draining the
-    /// row.
-    RegisterPlaced(NewRegistration, Placement),
-    /// Like [`Self::RegisterPlaced`], for an instance that can outlive its connection. Repeating it
-    /// can also give the row an instance record, or end its wait as a pending successor.
-    RegisterWithRecord(NewRegistration, Placement, InstanceRequest),
-    /// Like [`Self::Unregister`], but an instance with a record is awaited.
-    UnregisterWithHold {
-        name: Name,
-        id: RegistrationId,
-        hold: Hold,
-    },
-    /// Removes the row `id`. A newer registration of the name is unaffected (contract R5).
-    Unregister { name: Name, id: RegistrationId },
+    ///
+    /// With a request, the instance can outlive its connection. A repeat can start draining the row,
+    /// give it an instance record, or end its wait as a pending successor.
+    Register(NewRegistration, Placement, Option<InstanceRequest>),
+    /// Removes the row `id`. A newer registration of the name is unaffected (contract R5). With a
+    /// hold, an instance that has a record is awaited.
+    Unregister(Name, RegistrationId, Option<Hold>),
 }
 
+#[cfg(test)]
 impl RowChange {
-    pub(crate) fn register(new: NewRegistration, placement: Placement) -> Self {
-        if placement == Placement::default() {
-            Self::Register(new)
-        } else {
-            Self::RegisterPlaced(new, placement)
-        }
+    pub(crate) fn plain(new: NewRegistration) -> Self {
+        Self::Register(new, Placement::default(), None)
     }
 }
 

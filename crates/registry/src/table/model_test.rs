@@ -109,7 +109,7 @@ impl Model {
         known.sequence = changes.sequence;
         for change in &changes.changes {
             match change {
-                RowChange::Register(new) => {
+                RowChange::Register(new, ..) => {
                     let (id, exclusive) = (new.id.0, new.claim != Claim::Shared);
                     let model_row = (
                         new.name.clone(),
@@ -121,12 +121,7 @@ impl Model {
                     );
                     self.register(model_row, new.claim == Claim::TakeOver);
                 }
-                RowChange::RegisterPlaced(..)
-                | RowChange::RegisterWithRecord(..)
-                | RowChange::UnregisterWithHold { .. } => {
-                    unreachable!("this model has no placements")
-                }
-                RowChange::Unregister { name, id } => {
+                RowChange::Unregister(name, id, _) => {
                     self.model_rows.retain(|model_row| {
                         (&model_row.0, model_row.1, model_row.3) != (name, node, id.0)
                     });
@@ -342,9 +337,9 @@ fn row_change() -> impl Strategy<Value = RowChange> {
     let id = || (1..6_u64).prop_map(RegistrationId);
     prop_oneof![
         3 => (name(), id(), any::<bool>(), claim())
-            .prop_map(|(name, id, hidden, claim)| RowChange::Register(NewRegistration { name, id, hidden, internal: false, hold_ms: 0, claim })),
+            .prop_map(|(name, id, hidden, claim)| RowChange::plain(NewRegistration { name, id, hidden, internal: false, hold_ms: 0, claim })),
         2 => (name(), id())
-            .prop_map(|(name, id)| RowChange::Unregister { name, id }),
+            .prop_map(|(name, id)| RowChange::Unregister(name, id, None)),
     ]
 }
 

@@ -39,7 +39,7 @@ fn two_nodes() -> RegistryTable {
 fn change(table: &mut RegistryTable, id: u64, policy: Option<Policy>, is_draining: bool) -> Delta {
     let (node, id, name) = (NodeId(id % 2), RegistrationId(id), name());
     let change = match policy {
-        Some(policy) => RowChange::register(
+        Some(policy) => RowChange::Register(
             NewRegistration {
                 name,
                 id,
@@ -53,8 +53,9 @@ fn change(table: &mut RegistryTable, id: u64, policy: Option<Policy>, is_drainin
                 shares_node: true,
                 is_draining,
             },
+            None,
         ),
-        None => RowChange::Unregister { name, id },
+        None => RowChange::Unregister(name, id, None),
     };
     let changes = vec![pb::RowChange::from(&change).try_into().unwrap()];
     let (sequence, mut delta) = (table.node(node).unwrap().sequence + 1, Delta::new(2));

@@ -418,7 +418,7 @@ mod tests {
             is_subdomain,
         };
         let register = |is_subdomain, id| {
-            RowChange::Register(NewRegistration {
+            RowChange::plain(NewRegistration {
                 name: name(is_subdomain),
                 id: RegistrationId(id),
                 hidden: false,
@@ -427,10 +427,7 @@ mod tests {
                 claim: Claim::Shared,
             })
         };
-        let unregister = RowChange::Unregister {
-            name: name(false),
-            id: RegistrationId(3),
-        };
+        let unregister = RowChange::Unregister(name(false), RegistrationId(3), None);
         let changes = |node, sequence, change| {
             TableCommand::Changes(RowChanges {
                 node: NodeId(node),
@@ -489,7 +486,7 @@ mod tests {
                 };
                 let source = [127, 0, 0, 1].into();
                 let request = crate::InstanceRequest::new(source, None, crate::Succession::Any);
-                RowChange::RegisterWithRecord(new, placement, request)
+                RowChange::Register(new, placement, Some(request))
             };
             let changes = TableCommand::Changes(RowChanges {
                 node: NodeId(1 + entry % 2),
@@ -527,7 +524,7 @@ mod tests {
         let mut left = vec![routes.left_at(uplink.domain.as_str())];
         for (sequence, hidden) in [(1, false), (2, true), (3, false)] {
             let id = RegistrationId(sequence);
-            let register = RowChange::Register(NewRegistration {
+            let register = RowChange::plain(NewRegistration {
                 name: uplink.clone(),
                 id,
                 hidden,
@@ -540,7 +537,7 @@ mod tests {
                 node: NodeId(1),
                 incarnation: Incarnation(1),
                 sequence,
-                changes: vec![register, RowChange::Unregister { name, id }],
+                changes: vec![register, RowChange::Unregister(name, id, None)],
             });
             apply(&routes, &mut table, 1 + sequence, &changes);
             left.push(routes.left_at(uplink.domain.as_str()));
@@ -578,7 +575,7 @@ mod tests {
                 node: NodeId(node),
                 incarnation: Incarnation(node),
                 sequence: 1,
-                changes: vec![RowChange::Register(NewRegistration {
+                changes: vec![RowChange::plain(NewRegistration {
                     name: Name {
                         domain: DomainKey::prepared(name),
                         is_subdomain,

@@ -125,10 +125,7 @@ impl World {
             shares_node: self.claim == Claim::Shared,
             is_draining,
         };
-        self.change(
-            key.0,
-            RowChange::RegisterWithRecord(new, placement, request),
-        );
+        self.change(key.0, RowChange::Register(new, placement, Some(request)));
         self.roles.contains_key(&key)
     }
 
@@ -144,10 +141,7 @@ impl World {
 
     pub(crate) fn leave(&mut self, (node, id): ConnectionKey, hold: Option<Hold>) {
         let name = name();
-        let change = match hold {
-            Some(hold) => RowChange::UnregisterWithHold { name, id, hold },
-            None => RowChange::Unregister { name, id },
-        };
+        let change = RowChange::Unregister(name, id, hold);
         self.change(node, change);
     }
 

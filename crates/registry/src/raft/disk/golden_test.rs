@@ -92,23 +92,24 @@ fn entries() -> Vec<LogEntry> {
 
 fn changes() -> Vec<RowChange> {
     vec![
-        RowChange::Register(NewRegistration {
+        RowChange::plain(NewRegistration {
             hidden: true,
             hold_ms: 5000,
             claim: Claim::Exclusive,
             ..registration("bücher.example", 11)
         }),
-        RowChange::Register(NewRegistration {
+        RowChange::plain(NewRegistration {
             name: Name::of_prefix(DomainKey::prepared("chat")),
             internal: true,
             claim: Claim::TakeOver,
             ..registration("chat", 12)
         }),
-        RowChange::Register(registration("away.example", 13)),
-        RowChange::Unregister {
-            name: Name::of_domain(DomainKey::prepared("away.example")),
-            id: RegistrationId(13),
-        },
+        RowChange::plain(registration("away.example", 13)),
+        RowChange::Unregister(
+            Name::of_domain(DomainKey::prepared("away.example")),
+            RegistrationId(13),
+            None,
+        ),
     ]
 }
 
