@@ -249,8 +249,8 @@ async fn a_drain_is_tracked_only_while_a_client_waits() {
     let component = registration("a.example", 1);
     registry.register(component).await.unwrap();
     let (watcher, mut progress) = mpsc::channel(1);
-    let changing = registry.changing.clone();
-    let draining = tokio::spawn(async move { changing.drain("n1", &watcher).await });
+    let changing = registry.cluster_service();
+    let draining = tokio::spawn(async move { changing.drain_node("n1", &watcher).await });
     assert_eq!(progress.recv().await.unwrap().unwrap().remaining, 1);
     drop(progress);
     let drained = timeout(Duration::from_secs(5), draining).await;

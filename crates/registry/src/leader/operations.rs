@@ -10,22 +10,12 @@ use crate::pb::peer as pb;
 use crate::pb::peer::change_request::Change;
 use crate::{ClusterId, NodeId};
 
-/// Executes operators' membership changes. Each consists of idempotent steps, so it survives a lost
-/// response and a change of leader.
-#[derive(Clone)]
-pub(crate) struct AdminOperations {
-    membership: MembershipManager,
-}
-
 /// Attempts to reach a node that is to be added.
 const HELLO_ATTEMPTS: usize = 3;
 
-impl AdminOperations {
-    pub(crate) fn new(membership: MembershipManager) -> Self {
-        Self { membership }
-    }
-
-    /// Advances a change that an operator requested through the member `requester`.
+impl MembershipManager {
+    /// Advances a change that an operator requested through the member `requester`. Each
+    /// consists of idempotent steps, so it survives a lost response and a change of leader.
     ///
     /// # Errors
     ///
@@ -38,30 +28,30 @@ impl AdminOperations {
     ) -> Result<pb::ChangeResponse, Status> {
         match change {
             Change::Add(pb::AddNode { name, address }) => {
-                self.add(requester, &name, &address).await
+                self.add_step(requester, &name, &address).await
             }
-            Change::Remove(pb::RemoveNode { node }) => self.remove(requester, &node).await,
-            Change::Promote(pb::PromoteNode { node }) => self.promote(requester, &node).await,
+            Change::Remove(pb::RemoveNode { node }) => self.remove_step(requester, &node).await,
+            Change::Promote(pb::PromoteNode { node }) => self.promote_step(requester, &node).await,
         }
     }
 
     /// Acquires the permit, and fails if `requester` was removed while it waited (contract G1).
-    async fn acquire_permit(&self, requester: NodeId) -> Result<ChangePermit<'_>, Status> {
-        let permit = self.membership.acquire_permit().await?;
-        let core = &self.membership.core;
+    async fn permit_for(&self, requester: NodeId) -> Result<ChangePermit<'_>, Status> {
+        let permit = self.acquire_permit().await?;
+        let core = &self.core;
         match requester != core.id() && core.is_removed(requester) {
             true => Err(core.removed(requester)),
             false => Ok(permit),
         }
     }
 
-    async fn add(
+    async fn add_step(
         &self,
         requester: NodeId,
         name: &str,
         address: &str,
     ) -> Result<pb::ChangeResponse, Status> {
-        let core = &self.membership.core;
+        let core = &self.core;
         let peer = PeerAddress {
             address: address.to_owned(),
             name: Some(name.to_owned()),
@@ -92,7 +82,7 @@ impl AdminOperations {
         }
         let ours = core.cluster().ok_or_else(cluster::not_the_leader)?;
         let theirs = ClusterId(response.cluster_id);
-        if theirs == ours && self.membership.is_member(NodeId(response.id)) {
+        if theirs == ours && self.is_member(NodeId(response.id)) {
             return Ok(done(format!("{name} is a member already")));
         }
         if theirs.0 != 0 && theirs != ours {
@@ -109,39 +99,43 @@ impl AdminOperations {
             )));
         }
         let id = response.id;
-        let permit = self.acquire_permit(requester).await?;
+        let permit = self.permit_for(requester).await?;
         let node = pb::Member {
             id,
             name: response.name,
             address: response.address,
         };
-        let admitted = self.membership.admit(&permit, node);
+        let admitted = self.admit(&permit, node);
         admitted.await.map_err(|status| match status.code() {
             tonic::Code::PermissionDenied | tonic::Code::AlreadyExists => {
                 refused(status.message().to_owned())
             }
             _ => status,
         })?;
-        let role = match self.membership.roster().voters().contains(&id) {
+        let role = match self.roster().voters().contains(&id) {
             true => "voter",
             false => "learner",
         };
         Ok(done(format!("{name} was added as a {role}")))
     }
 
-    async fn remove(&self, requester: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
-        let own = self.membership.core.id().0;
-        let voters = self.membership.core.config.voters;
-        let roster = self.membership.roster();
+    async fn remove_step(
+        &self,
+        requester: NodeId,
+        node: &str,
+    ) -> Result<pb::ChangeResponse, Status> {
+        let own = self.core.id().0;
+        let voters = self.core.config.voters;
+        let roster = self.roster();
         // Hand over first and let the successor remove this node, which avoids an election timeout.
         if roster.find(node) == Some(own)
             && roster.without(own, voters).is_ok()
-            && self.membership.transfer_leadership().await
+            && self.transfer_leadership().await
         {
             return Ok(wait("leadership moved to another node"));
         }
-        let permit = self.acquire_permit(requester).await?;
-        let roster = self.membership.roster();
+        let permit = self.permit_for(requester).await?;
+        let roster = self.roster();
         let Some(id) = roster.find(node) else {
             return match self.was_removed(node) {
                 true => Ok(done(format!("{node} was removed before"))),
@@ -151,7 +145,7 @@ impl AdminOperations {
         if roster.is_joint {
             return Ok(wait("a voter change is in progress"));
         }
-        self.membership.remove(&permit, id).await?;
+        self.remove(&permit, id).await?;
         tracing::info!(
             event = "admin_remove",
             node,
@@ -162,15 +156,19 @@ impl AdminOperations {
     }
 
     fn was_removed(&self, node: &str) -> bool {
-        self.membership.core.replica.read(|state| {
+        self.core.replica.read(|state| {
             let mut removed = state.table.removed();
             removed.any(|(id, name)| &**name == node || id.to_string() == node)
         })
     }
 
-    async fn promote(&self, requester: NodeId, node: &str) -> Result<pb::ChangeResponse, Status> {
-        let permit = self.acquire_permit(requester).await?;
-        let roster = self.membership.roster();
+    async fn promote_step(
+        &self,
+        requester: NodeId,
+        node: &str,
+    ) -> Result<pb::ChangeResponse, Status> {
+        let permit = self.permit_for(requester).await?;
+        let roster = self.roster();
         let id = roster.find(node).ok_or_else(|| unknown(node, &roster))?;
         if roster.is_joint {
             return Ok(wait("a voter change is in progress"));
@@ -189,14 +187,14 @@ impl AdminOperations {
             Some(lag) => return Ok(wait(format!("{node} is {lag} log entries behind"))),
             None => return Ok(wait(format!("{node} has not received any log entries yet"))),
         }
-        self.membership.promote(&permit, id).await?;
+        self.promote(&permit, id).await?;
         tracing::info!(
             event = "admin_promote",
             node,
             id,
             "Node promoted to voter by an operator"
         );
-        let voters = self.membership.roster().voters().len();
+        let voters = self.roster().voters().len();
         Ok(done(format!("{node} is a voter, one of {voters}")))
     }
 }

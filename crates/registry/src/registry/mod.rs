@@ -30,8 +30,7 @@ use crate::incarnation::{
 };
 use crate::joining::{JoinError, become_member, fail_if_superseded, refuse_if_copy};
 use crate::leader::{
-    AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
-    rebalance_leadership,
+    LeaseManager, MembershipManager, expire_holds, maintain_membership, rebalance_leadership,
 };
 use crate::pb::cluster::StatusResponse;
 use crate::profile::HashedProfile;
@@ -41,8 +40,7 @@ use crate::raft::wire::{ChannelKind, ClusterId};
 use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{
-    ApiServices, ChangeRunner, ClusterService, DomainsService, FreshnessCheck, RegistryService,
-    StatusCollector,
+    ApiServices, ClusterService, DomainsService, FreshnessCheck, RegistryService, StatusCollector,
 };
 use crate::table::{Loss, Routes};
 use crate::timers::STALL_LIMIT;
@@ -61,7 +59,6 @@ pub struct Registry {
     lifecycle: Lifecycle,
     observer: StatusCollector,
     lease: OwnLease,
-    pub(crate) changing: ChangeRunner,
     reconciler: Reconciler,
     claims: DomainClaims,
     membership: MembershipManager,
@@ -130,20 +127,11 @@ impl Registry {
         let gate = PeerGate::new(&core);
         tasks.spawn(maintain_membership(membership.clone()));
         tasks.spawn(rebalance_leadership(membership.clone()));
-        let operations = AdminOperations::new(membership.clone());
-        let services = PeerServices::new(
-            &core,
-            &gate,
-            &membership,
-            &operations,
-            &reconciler,
-            claims.declared(),
-        );
+        let services = PeerServices::new(&core, &gate, &membership, &reconciler, claims.declared());
         let registry = Self {
             lifecycle,
             observer: StatusCollector::new(core.clone(), liveness, lease.clone()),
             lease,
-            changing: ChangeRunner::new(core.clone(), operations, reconciler.clone()),
             reconciler,
             claims,
             membership,
@@ -580,20 +568,29 @@ impl Registry {
     pub fn api_services(&self, prepare: PrepareDomain) -> ApiServices {
         let core = self.core.clone();
         let cluster_id = move || core.cluster().map_or(0, |id| id.0);
-        ApiServices::new(
-            RegistryService::new(
+        ApiServices {
+            registry: RegistryService::new(
                 Arc::clone(&self.core.replica),
                 self.confirm.clone(),
                 FreshnessCheck::new(self.confirm.clone(), cluster_id, &self.core.tasks),
                 prepare,
             ),
-            ClusterService::new(self.observer.clone(), self.changing.clone()),
-            DomainsService {
+            cluster: self.cluster_service(),
+            domains: DomainsService {
                 claims: self.claims.clone(),
                 confirm: self.confirm.clone(),
                 prepare,
             },
-        )
+        }
+    }
+
+    pub(crate) fn cluster_service(&self) -> ClusterService {
+        ClusterService {
+            core: self.core.clone(),
+            observer: self.observer.clone(),
+            membership: self.membership.clone(),
+            names: self.reconciler.clone(),
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::status::StatusCollector;
 use crate::cluster::Core;
-use crate::leader::AdminOperations;
+use crate::leader::MembershipManager;
 use crate::pb::cluster::{ChangeProgress, cluster_server};
 use crate::pb::peer::change_request::Change;
 use crate::pb::{cluster as pb, peer};
@@ -19,8 +19,10 @@ use crate::registrations::Reconciler;
 /// Serves `switchyard.cluster.v1.Cluster`.
 #[derive(Clone)]
 pub(crate) struct ClusterService {
-    observer: StatusCollector,
-    runner: ChangeRunner,
+    pub(crate) core: Core,
+    pub(crate) observer: StatusCollector,
+    pub(crate) membership: MembershipManager,
+    pub(crate) names: Reconciler,
 }
 
 /// Progress messages buffered per change. The change waits while the buffer is full.
@@ -29,26 +31,22 @@ const PROGRESS_CAPACITY: usize = 4;
 type ProgressStream = ReceiverStream<Result<ChangeProgress, Status>>;
 
 impl ClusterService {
-    pub(crate) fn new(observer: StatusCollector, runner: ChangeRunner) -> Self {
-        Self { observer, runner }
-    }
-
-    fn change(&self, change: Change) -> Response<ProgressStream> {
-        self.spawn_change(|runner, sender| async move { runner.change(change, &sender).await })
+    fn start(&self, change: Change) -> Response<ProgressStream> {
+        self.spawn_change(|this, sender| async move { this.change(change, &sender).await })
     }
 
     /// Spawns a change and streams its progress. If the stream is dropped, the change stops after
     /// its current step.
     fn spawn_change<F>(
         &self,
-        change: impl FnOnce(ChangeRunner, ProgressSender) -> F,
+        change: impl FnOnce(Self, ProgressSender) -> F,
     ) -> Response<ProgressStream>
     where
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let (progress, receiver) = mpsc::channel(PROGRESS_CAPACITY);
-        let change = change(self.runner.clone(), progress.clone());
-        self.runner.core.tasks.spawn(async move {
+        let change = change(self.clone(), progress.clone());
+        self.core.tasks.spawn(async move {
             if let Err(status) = change.await {
                 let _ = progress.send(Err(status)).await;
             }
@@ -78,7 +76,7 @@ impl cluster_server::Cluster for ClusterService {
     ) -> Result<Response<ProgressStream>, Status> {
         let pb::AddRequest { node, address } = request.into_inner();
         let name = node;
-        Ok(self.change(Change::Add(peer::AddNode { name, address })))
+        Ok(self.start(Change::Add(peer::AddNode { name, address })))
     }
 
     async fn remove(
@@ -86,7 +84,7 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<pb::RemoveRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.change(Change::Remove(peer::RemoveNode { node })))
+        Ok(self.start(Change::Remove(peer::RemoveNode { node })))
     }
 
     async fn promote(
@@ -94,7 +92,7 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<pb::PromoteRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.change(Change::Promote(peer::PromoteNode { node })))
+        Ok(self.start(Change::Promote(peer::PromoteNode { node })))
     }
 
     async fn drain(
@@ -102,7 +100,7 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<pb::DrainRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.spawn_change(|runner, sender| async move { runner.drain(&node, &sender).await }))
+        Ok(self.spawn_change(|this, sender| async move { this.drain_node(&node, &sender).await }))
     }
 
     async fn undrain(
@@ -110,7 +108,11 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<pb::UndrainRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let node = request.into_inner().node;
-        Ok(self.spawn_change(|runner, sender| async move { runner.undrain(&node, &sender).await }))
+        Ok(
+            self.spawn_change(
+                |this, sender| async move { this.undrain_node(&node, &sender).await },
+            ),
+        )
     }
 }
 
@@ -127,23 +129,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const ROTATE_SECRET_HINT: &str =
     "; it still knows the cluster secret and could join under another name: rotate the secret";
 
-/// Drives operators' changes to completion.
-#[derive(Clone)]
-pub(crate) struct ChangeRunner {
-    core: Core,
-    operations: AdminOperations,
-    names: Reconciler,
-}
-
-impl ChangeRunner {
-    pub(crate) fn new(core: Core, operations: AdminOperations, names: Reconciler) -> Self {
-        Self {
-            core,
-            operations,
-            names,
-        }
-    }
-
+impl ClusterService {
     /// Repeats the leader's step until the change is done, refused or timed out.
     pub(crate) async fn change(
         &self,
@@ -154,7 +140,7 @@ impl ChangeRunner {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut reported = String::new();
         while !sender.is_closed() {
-            let reason = match step(&self.core, &self.operations, change.clone()).await {
+            let reason = match step(&self.membership, change.clone()).await {
                 Ok(mut response) if response.done => {
                     if matches!(change, Change::Remove(_))
                         && self.core.config.dialer.uses_cluster_secret()
@@ -180,7 +166,11 @@ impl ChangeRunner {
     }
 
     /// Drains a node, given by name or id, and waits until its components have disconnected.
-    pub(crate) async fn drain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
+    pub(crate) async fn drain_node(
+        &self,
+        node: &str,
+        sender: &ProgressSender,
+    ) -> Result<(), Status> {
         self.check_membership()?;
         let mut reported = None;
         let mut before = None;
@@ -208,7 +198,7 @@ impl ChangeRunner {
     }
 
     /// Puts a node, given by name or id, back into service.
-    pub(crate) async fn undrain(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
+    async fn undrain_node(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
         let (id, address) = self.locate(node)?;
         let response = self.undrain_step(id, &address).await;
@@ -288,17 +278,17 @@ impl ChangeRunner {
 
 /// Has the leader execute one step of `change`.
 async fn step(
-    core: &Core,
-    operations: &AdminOperations,
+    membership: &MembershipManager,
     change: Change,
 ) -> Result<peer::ChangeResponse, Status> {
+    let core = &membership.core;
     if core.leader().is_none() {
         return Err(Status::unavailable(format!(
             "no leader is known: {}",
             core.why_no_quorum()
         )));
     }
-    let local = operations.step(core.id(), change.clone());
+    let local = membership.step(core.id(), change.clone());
     core.call_leader(STEP_TIMEOUT, local, |mut client, header| async move {
         let request = peer::ChangeRequest {
             header: Some(header),

@@ -22,7 +22,7 @@ use crate::pb::cluster::cluster_server::ClusterServer;
 use crate::pb::cluster::domains_server::DomainsServer;
 use crate::pb::registry::registry_server::RegistryServer;
 
-pub(crate) use self::cluster::{ChangeRunner, ClusterService};
+pub(crate) use self::cluster::ClusterService;
 pub(crate) use self::domains::DomainsService;
 pub use self::registry::Balancer;
 pub(crate) use self::registry::RegistryService;
@@ -46,24 +46,12 @@ pub const MAX_REQUEST_BYTES: usize = 16 * 1024;
 /// The gRPC services for operators and programs (contract A1).
 #[derive(Clone)]
 pub struct ApiServices {
-    registry: RegistryService,
-    cluster: ClusterService,
-    domains: DomainsService,
+    pub(crate) registry: RegistryService,
+    pub(crate) cluster: ClusterService,
+    pub(crate) domains: DomainsService,
 }
 
 impl ApiServices {
-    pub(crate) fn new(
-        registry: RegistryService,
-        cluster: ClusterService,
-        domains: DomainsService,
-    ) -> Self {
-        Self {
-            registry,
-            cluster,
-            domains,
-        }
-    }
-
     /// Lets `Lookup` report which instance serves a pair of JIDs.
     #[must_use]
     pub fn with_balancer(mut self, balancer: Arc<dyn Balancer>) -> Self {

@@ -33,7 +33,8 @@ async fn execute(node: Rc<Node>, registry: Registry, request: AdminRequest) {
         AdminRequest::Remove(of) => Change::Remove(pb::RemoveNode { node: name(of) }),
     };
     let (sender, mut progress) = mpsc::channel(1);
-    let change = registry.changing.change(change, &sender);
+    let service = registry.cluster_service();
+    let change = service.change(change, &sender);
     tokio::pin!(change);
     let outcome = loop {
         tokio::select! {

@@ -15,7 +15,7 @@ use crate::cluster::{
 };
 use crate::incarnation::restart_leases;
 use crate::joining::{find_occupant, is_member};
-use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
+use crate::leader::{AddressCheck, MembershipManager, RenewalOutcome, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
 use crate::raft::InvalidMessage;
@@ -28,7 +28,6 @@ use crate::{ClusterId, Incarnation, NodeId};
 pub(crate) struct MembershipService {
     core: Core,
     membership: MembershipManager,
-    operations: AdminOperations,
     names: Reconciler,
     gate: PeerGate,
     addresses: AddressCheck,
@@ -75,13 +74,11 @@ impl MembershipService {
         core: &Core,
         gate: &PeerGate,
         membership: &MembershipManager,
-        operations: &AdminOperations,
         names: &Reconciler,
     ) -> Self {
         Self {
             core: core.clone(),
             membership: membership.clone(),
-            operations: operations.clone(),
             names: names.clone(),
             gate: gate.clone(),
             addresses: AddressCheck::new(core.clone()),
@@ -344,8 +341,8 @@ impl membership_server::Membership for MembershipService {
             .change
             .ok_or_else(|| Status::invalid_argument("the request has no change"))?;
         // Spawned, so that the step completes if the caller cancels.
-        let operations = self.operations.clone();
-        let step = async move { operations.step(from, change).await };
+        let membership = self.membership.clone();
+        let step = async move { membership.step(from, change).await };
         let step = self.core.tasks.spawn(step).await;
         Ok(Response::new(task_result(step)?))
     }

@@ -13,7 +13,7 @@ use self::declarations::DeclarationsService;
 use self::membership::MembershipService;
 use self::raft::RaftService;
 use crate::cluster::Core;
-use crate::leader::{AdminOperations, MembershipManager};
+use crate::leader::MembershipManager;
 use crate::pb::peer::declarations_server::DeclarationsServer;
 use crate::pb::peer::membership_server::MembershipServer;
 use crate::pb::peer::raft_server::RaftServer;
@@ -36,7 +36,6 @@ impl PeerServices {
         core: &Core,
         gate: &PeerGate,
         membership: &MembershipManager,
-        operations: &AdminOperations,
         names: &Reconciler,
         declared: &DeclaredNames,
     ) -> Self {
@@ -45,7 +44,7 @@ impl PeerServices {
                 core: core.clone(),
                 gate: gate.clone(),
             },
-            membership: MembershipService::new(core, gate, membership, operations, names),
+            membership: MembershipService::new(core, gate, membership, names),
             declarations: DeclarationsService {
                 gate: gate.clone(),
                 declared: declared.clone(),
