@@ -146,9 +146,19 @@ impl Core {
         address.or_else(|| Some(member?.address.as_str().into()))
     }
 
+    /// The latest membership in the log, committed or not.
+    pub(crate) fn membership(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.raft.metrics().borrow().membership_config)
+    }
+
+    /// The entry of `id` in [`Self::membership`].
+    pub(crate) fn member(&self, id: u64) -> Option<RaftMember> {
+        self.membership().membership().get_node(&id).cloned()
+    }
+
     /// The members of the latest membership in the log, each with the address that is dialled.
     pub(crate) fn members(&self) -> Vec<pb::Member> {
-        let logged = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let logged = self.membership();
         let members = logged.nodes().map(|(id, member)| pb::Member {
             id: *id,
             name: member.name.clone(),
@@ -225,16 +235,16 @@ impl Core {
         self.quorum.is_lost() && self.hint.lock().is_none()
     }
 
-    /// A `Membership` client for the node `id` at `address`.
-    pub(crate) fn client_of(
-        &self,
-        id: u64,
-        address: &str,
-    ) -> Result<MembershipClient<Channel>, Status> {
-        self.client_named(id, self.name_of(id), address)
+    /// A `Membership` client for the member `id`.
+    pub(crate) fn member_client(&self, id: u64) -> Result<MembershipClient<Channel>, Status> {
+        let member = self.member(id);
+        let address = self.address(id, member.as_ref());
+        let address = address.ok_or_else(|| Status::unavailable("its address is unknown"))?;
+        let name = member.map(|it| it.name).or_else(|| self.name_of(id));
+        self.client_named(id, name, &address)
     }
 
-    /// Like [`Self::client_of`], with the node's name supplied by the caller.
+    /// A `Membership` client for the node `id`, which need not be a known member.
     pub(crate) fn client_named(
         &self,
         id: u64,

@@ -37,12 +37,7 @@ impl Core {
     /// Sends `Hello` to the member `id`, and checks that the response comes from it.
     pub(crate) fn probe_member(&self, id: u64) -> BoxFuture<'_, HelloResult> {
         Box::pin(async move {
-            let address = {
-                let metrics = self.raft.metrics();
-                let metrics = metrics.borrow();
-                let member = metrics.membership_config.membership().get_node(&id);
-                self.address(id, member)
-            };
+            let address = self.address(id, self.member(id).as_ref());
             let address = address.ok_or("its address is unknown")?;
             let peer = PeerAddress {
                 address: address.to_string(),

@@ -70,7 +70,7 @@ impl Core {
             Some(Leader::Me) => return local.await,
             Some(Leader::Other { id, address }) => (id, address),
         };
-        let client = self.client_of(id, &address)?;
+        let client = self.client_named(id, self.name_of(id), &address)?;
         match timeout(limit, remote(client, self.identity.header(id))).await {
             Ok(response) => Ok(response?),
             Err(_) => Err(Status::deadline_exceeded("the leader does not answer").into()),

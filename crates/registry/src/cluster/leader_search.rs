@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::select_all;
@@ -102,10 +101,8 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
     let seeds = seeds.map(|address| (address, None));
     let initial_members = core.config.initial_members().into_iter();
     let initial_members = initial_members.map(|initial| (initial.address, Some(initial.name)));
-    let metrics = core.raft.metrics();
-    let metrics = metrics.borrow();
-    let members = metrics.membership_config.membership().nodes();
-    let members = members.filter_map(|(id, member)| {
+    let logged = core.membership();
+    let members = logged.nodes().filter_map(|(id, member)| {
         let address = core.address(*id, Some(member))?;
         Some((address.to_string(), Some(member.name.clone())))
     });
@@ -119,8 +116,7 @@ fn contacts(core: &Core) -> BTreeMap<String, Option<String>> {
 /// not removed. Members match by name, because a node that lost its data has a new id. A new node
 /// has no membership yet, and trusts its configured contacts.
 pub(crate) fn is_trusted(core: &Core, name: &str) -> bool {
-    let metrics = core.raft.metrics();
-    let logged = Arc::clone(&metrics.borrow().membership_config);
+    let logged = core.membership();
     if logged.nodes().next().is_none() {
         return true;
     }
@@ -136,8 +132,7 @@ pub(crate) fn is_trusted(core: &Core, name: &str) -> bool {
 
 /// Whether `name` is a learner in the latest membership of the local log.
 fn is_learner(core: &Core, name: &str) -> bool {
-    let metrics = core.raft.metrics();
-    let logged = Arc::clone(&metrics.borrow().membership_config);
+    let logged = core.membership();
     let has_vote = |id: u64| logged.voter_ids().any(|voter| voter == id);
     let mut same_name = logged.nodes().filter(|(_, member)| member.name == name);
     same_name.any(|(id, _)| !has_vote(*id))

@@ -79,11 +79,8 @@ impl Core {
     /// Whether a majority of the voters, including this node, hears no leader.
     async fn majority_lacks_leader(&self) -> bool {
         let own = self.id().0;
-        let membership = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            metrics.membership_config.membership().clone()
-        };
+        let logged = self.membership();
+        let membership = logged.membership();
         if !membership.voter_ids().any(|id| id == own) {
             return false;
         }

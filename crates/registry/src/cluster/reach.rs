@@ -6,21 +6,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::core::Core;
 use crate::pb::peer as pb;
-use crate::pb::peer::membership_client::MembershipClient;
 use crate::timers::REACH_TIMEOUT;
 
 impl Core {
-    /// A `Membership` client for the member `id`.
-    pub(crate) fn member_client(&self, id: u64) -> Result<MembershipClient<Channel>, Status> {
-        let address = self.address(id, None);
-        let address = address.ok_or_else(|| Status::unavailable("its address is unknown"))?;
-        self.client_of(id, &address)
-    }
-
     /// The members that `id` reaches.
     pub(crate) async fn reach_of(&self, id: u64) -> Result<BTreeSet<u64>, Status> {
         let mut client = self.member_client(id)?;
@@ -32,7 +23,7 @@ impl Core {
 
     /// Whether a majority of the voters probes `suspect` now, and gets no response.
     pub(crate) async fn majority_misses(&self, suspect: u64) -> bool {
-        let voters = Vec::from_iter(self.raft.metrics().borrow().membership_config.voter_ids());
+        let voters = Vec::from_iter(self.membership().voter_ids());
         let misses = |voter| async move {
             match voter == self.id().0 {
                 true => self.probe_member(suspect).await.is_err(),

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::core::Core;
-use crate::raft::RaftMember;
 use crate::{NodeEvent, NodeId};
 
 /// The major and minor version of the oldest release that may be in the cluster.
@@ -31,9 +30,9 @@ pub struct OldRelease {
 impl Core {
     /// Fails if the member `id` reports an old release.
     pub(crate) async fn check_release(&self, id: NodeId) -> Result<(), OldRelease> {
-        let member = self.member(id).filter(|_| id != self.id());
+        let member = self.member(id.0).filter(|_| id != self.id());
         let Some(member) = member else { return Ok(()) };
-        let is_old = match timeout(REPORT_TIMEOUT, self.request_report(id.0, &member, &[])).await {
+        let is_old = match timeout(REPORT_TIMEOUT, self.request_report(id.0, &[])).await {
             Ok(Ok(report)) => is_old(&report.version),
             // The first release has no report.
             Ok(Err(status)) => status.code() == Code::Unimplemented,
@@ -50,12 +49,6 @@ impl Core {
         let nodes = self.replica.routes().nodes();
         let checks = nodes.iter().map(|(id, _)| self.check_release(*id));
         join_all(checks).await.into_iter().collect()
-    }
-
-    fn member(&self, id: NodeId) -> Option<RaftMember> {
-        let metrics = self.raft.metrics();
-        let members = &metrics.borrow().membership_config;
-        members.membership().get_node(&id.0).cloned()
     }
 }
 

@@ -29,11 +29,7 @@ pub(crate) async fn watch_round_trips(core: Core, suspects: impl Fn() -> BTreeSe
             *core.latency_warning.lock() = None;
             continue;
         };
-        let members = core.raft.metrics().borrow().membership_config.clone();
-        let peer = members
-            .membership()
-            .get_node(&id)
-            .map_or("", |member| &member.name);
+        let peer = core.name_of(id).unwrap_or_default();
         let round_trip_ms = round_trip.as_millis();
         let heartbeat_ms = core.config.timings.heartbeat.as_millis();
         let remedy = remedy(round_trip, &core.config.timings);

@@ -1,7 +1,6 @@
 //! The local Raft status, and the reports that members contribute to the cluster status.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,7 +11,6 @@ use super::core::Core;
 use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::profile::KeyedSettings;
-use crate::raft::RaftMember;
 
 /// The settings of 10,000 components exceed the default limit of gRPC.
 const MAX_REPORT_BYTES: usize = 128 << 20;
@@ -52,13 +50,8 @@ impl Core {
     }
 }
 
-/// The outcome of requesting a member's report.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum MemberReport {
-    Received(pb::ReportResponse),
-    /// The request failed for this reason.
-    Missing(String),
-}
+/// A member's report, or why the request failed.
+pub(crate) type MemberReport = Result<pb::ReportResponse, String>;
 
 impl Core {
     /// This node's settings. Hidden ones are digests, keyed with the secret of `requester`.
@@ -105,37 +98,30 @@ impl Core {
         known: &[Vec<u8>],
         limit: Duration,
     ) -> BTreeMap<u64, MemberReport> {
-        let members = Arc::clone(&self.raft.metrics().borrow().membership_config);
-        let reports = members.nodes().map(|(id, member)| async move {
-            let report = timeout(limit, self.fetch_report(*id, member, known)).await;
-            let late = |_| MemberReport::Missing("request timed out".to_owned());
-            (*id, report.unwrap_or_else(late))
+        let members = self.membership();
+        let reports = members.nodes().map(|(id, _)| async move {
+            let report = match timeout(limit, self.request_report(*id, known)).await {
+                Ok(report) => report.map_err(|status| status.message().to_owned()),
+                Err(_) => Err("request timed out".to_owned()),
+            };
+            (*id, report)
         });
         join_all(reports).await.into_iter().collect()
-    }
-
-    async fn fetch_report(&self, id: u64, member: &RaftMember, known: &[Vec<u8>]) -> MemberReport {
-        if id == self.id().0 {
-            return MemberReport::Received(self.report(self.id(), known));
-        }
-        match self.request_report(id, member, known).await {
-            Ok(report) => MemberReport::Received(report),
-            Err(status) => MemberReport::Missing(status.message().to_owned()),
-        }
     }
 
     pub(super) async fn request_report(
         &self,
         id: u64,
-        member: &RaftMember,
         known: &[Vec<u8>],
     ) -> Result<pb::ReportResponse, Status> {
-        let address = self.address(id, Some(member)).unwrap_or_default();
+        if id == self.id().0 {
+            return Ok(self.report(self.id(), known));
+        }
         let request = pb::ReportRequest {
             header: Some(self.identity.header(id)),
             known_settings: known.to_vec(),
         };
-        let client = self.client_named(id, Some(member.name.clone()), &address)?;
+        let client = self.member_client(id)?;
         let mut client = client.max_decoding_message_size(MAX_REPORT_BYTES);
         Ok(client.report(request).await?.into_inner())
     }

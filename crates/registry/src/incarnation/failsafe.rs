@@ -4,7 +4,6 @@
 //! this node's lease can count from its request, as after a renewal. One silent member prevents
 //! that, because it may be leading the others.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ pub(crate) async fn keep_lease_through_stalls(core: Core, own: OwnLease) {
 
 /// If the disk of a voter has stalled, gets the promise of every member and returns the longest stall.
 async fn ask_all_members(core: &Core) -> Result<Option<Duration>, Status> {
-    let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
+    let members = core.membership();
     // Learners come last, so that an ordinary election does not make every node call every other.
     let stall = ask(core, &members, members.voter_ids().collect()).await?;
     if stall < core.config.timings.election_min {
@@ -55,12 +54,11 @@ async fn ask_all_members(core: &Core) -> Result<Option<Duration>, Status> {
 /// Gets the promises of the members `ids`, and returns the longest stall among them.
 async fn ask(core: &Core, members: &StoredMembership, ids: Vec<u64>) -> Result<Duration, Status> {
     let chosen = members.nodes().filter(|(id, _)| ids.contains(id));
-    let promises = chosen.map(|(id, member)| async move {
+    let promises = chosen.map(|(id, _)| async move {
         if *id == core.id().0 {
             return restart_leases(core);
         }
-        let address = core.address(*id, Some(member)).unwrap_or_default();
-        let mut client = core.client_named(*id, Some(member.name.clone()), &address)?;
+        let mut client = core.member_client(*id)?;
         let header = Some(core.identity.header(*id));
         let promise = client
             .restart_leases(pb::RestartLeasesRequest { header })
@@ -82,7 +80,7 @@ pub(crate) fn restart_leases(core: &Core) -> Result<pb::RestartLeasesResponse, S
         return Err(Status::failed_precondition("this node leads the cluster"));
     }
     core.lease_restarts.fetch_add(1, Ordering::SeqCst);
-    let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
+    let members = core.membership();
     Ok(pb::RestartLeasesResponse {
         stall_ms: lease_ms(core.store.stall.age()),
         membership: members.log_id().map(Into::into),

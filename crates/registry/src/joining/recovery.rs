@@ -225,7 +225,7 @@ impl Recovery {
 /// therefore continues until its nodes restart.
 pub(crate) async fn fail_if_superseded(core: Core) {
     loop {
-        let members = Arc::clone(&core.raft.metrics().borrow().membership_config);
+        let members = core.membership();
         let others = members.nodes().map(|(id, _)| NodeId(*id));
         let others = others.filter(|id| *id != core.id() && !core.is_removed(*id));
         let mut responses: FuturesUnordered<_> = others.map(|id| core.probe_member(id.0)).collect();

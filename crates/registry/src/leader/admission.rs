@@ -104,9 +104,7 @@ impl MembershipManager {
     fn plan(&self, id: u64, member: &RaftMember) -> Result<AdmissionPlan, Status> {
         let name = &*member.name;
         let core = &self.core;
-        let metrics = core.raft.metrics();
-        let metrics = metrics.borrow();
-        let membership = metrics.membership_config.membership();
+        let membership = core.membership();
         let members: BTreeMap<u64, RaftMember> = membership
             .nodes()
             .map(|(id, member)| (*id, member.clone()))
@@ -304,13 +302,7 @@ impl AddressCheck {
     }
 
     fn is_known(&self, node: NodeId, address: &str) -> bool {
-        let metrics = self.core.raft.metrics();
-        let metrics = metrics.borrow();
-        let member = metrics
-            .membership_config
-            .membership()
-            .get_node(&node.0)
-            .cloned();
+        let member = self.core.member(node.0);
         self.core.address(node.0, member.as_ref()).as_deref() == Some(address)
     }
 

@@ -48,10 +48,7 @@ impl MembershipManager {
 
     /// True if `node` is a member, voter or learner.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        let metrics = self.core.raft.metrics();
-        let metrics = metrics.borrow();
-        let membership = metrics.membership_config.membership();
-        membership.get_node(&node.0).is_some()
+        self.core.member(node.0).is_some()
     }
 
     /// The interval of the leader's maintenance checks.
@@ -61,7 +58,7 @@ impl MembershipManager {
 
     /// The members whose lease renewals are overdue.
     pub(crate) fn overdue_members(&self) -> BTreeSet<u64> {
-        let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+        let members = self.core.membership();
         let members = members.nodes().map(|(id, _)| *id);
         members
             .filter(|id| !self.liveness.renews_on_time(NodeId(*id)))
@@ -180,7 +177,7 @@ impl MembershipManager {
 
     /// Probes all members, and returns those that respond, including this node.
     pub(crate) async fn reached(&self) -> BTreeSet<u64> {
-        let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+        let members = self.core.membership();
         let nodes = members.nodes();
         let responses =
             join_all(nodes.map(|(id, _)| async { (*id, self.is_reachable(*id).await) }));

@@ -3,7 +3,7 @@
 use tonic::Status;
 
 use super::membership::{ChangePermit, MembershipManager};
-use super::roster::{MAX_LAG, Roster};
+use super::roster::MAX_LAG;
 use crate::cluster;
 use crate::dialer::PeerAddress;
 use crate::pb::peer as pb;
@@ -139,7 +139,7 @@ impl MembershipManager {
         let Some(id) = roster.find(node) else {
             return match self.was_removed(node) {
                 true => Ok(done(format!("{node} was removed before"))),
-                false => Err(unknown(node, &roster)),
+                false => Err(Status::not_found(roster.unknown(node))),
             };
         };
         if roster.is_joint {
@@ -169,7 +169,9 @@ impl MembershipManager {
     ) -> Result<pb::ChangeResponse, Status> {
         let permit = self.permit_for(requester).await?;
         let roster = self.roster();
-        let id = roster.find(node).ok_or_else(|| unknown(node, &roster))?;
+        let id = roster
+            .find(node)
+            .ok_or_else(|| Status::not_found(roster.unknown(node)))?;
         if roster.is_joint {
             return Ok(wait("a voter change is in progress"));
         }
@@ -215,11 +217,4 @@ fn wait(message: impl Into<String>) -> pb::ChangeResponse {
 
 fn refused(message: String) -> Status {
     Status::failed_precondition(message)
-}
-
-fn unknown(node: &str, roster: &Roster) -> Status {
-    Status::not_found(format!(
-        "no node {node:?} in the cluster: there are {}",
-        roster.names()
-    ))
 }

@@ -85,10 +85,11 @@ impl Roster {
         by_name.map(|(id, _)| *id).or_else(by_id)
     }
 
-    /// The sorted names of all members, for messages.
-    pub(crate) fn names(&self) -> String {
+    /// The message for a `node` that is no member.
+    pub(crate) fn unknown(&self, node: &str) -> String {
         let names: BTreeSet<&str> = self.members.values().map(|entry| &*entry.name).collect();
-        names.into_iter().collect::<Vec<_>>().join(", ")
+        let names = Vec::from_iter(names).join(", ");
+        format!("no node {node:?} in the cluster: there are {names}")
     }
 
     /// The next action needed to have no removed members, and an odd number of at least `target`
@@ -373,6 +374,6 @@ mod tests {
         assert_eq!(roster.find("n2"), Some(2));
         assert_eq!(roster.find("2"), Some(2));
         assert_eq!(roster.find("3"), None);
-        assert_eq!(roster.names(), "n1, n2");
+        assert!(roster.unknown("n3").ends_with("there are n1, n2"));
     }
 }

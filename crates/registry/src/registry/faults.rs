@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Registry;
-use crate::cluster::{Fitness, MemberReport, NodeFault};
+use crate::cluster::{Fitness, NodeFault};
 use crate::{NodeId, OnNoQuorum};
 
 impl Registry {
@@ -83,9 +83,9 @@ impl Registry {
                     _ if NodeId(id) == self.node_id()
                         || excluded.contains(&NodeId(id))
                         || self.routes().node(NodeId(id)).is_none() => {}
-                    MemberReport::Received(other) if other.drained || other.has_fault => {}
-                    MemberReport::Received(_) => return Some(true),
-                    MemberReport::Missing(_) => otherwise = None,
+                    Ok(other) if other.drained || other.has_fault => {}
+                    Ok(_) => return Some(true),
+                    Err(_) => otherwise = None,
                 }
             }
             otherwise

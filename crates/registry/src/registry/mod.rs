@@ -153,7 +153,7 @@ impl Registry {
     /// The members with which replication may be failing. Empty in a healthy cluster.
     fn suspect_members(&self) -> BTreeSet<u64> {
         if !self.lease.is_valid() {
-            let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+            let members = self.core.membership();
             members.voter_ids().collect()
         } else if self.core.is_leader() {
             self.membership.overdue_members()
@@ -470,7 +470,7 @@ impl Registry {
     /// off. Members that have never joined are left out.
     #[must_use]
     pub fn absent_members(&self) -> Vec<String> {
-        let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+        let members = self.core.membership();
         let is_absent = |id| {
             let has_joined = self
                 .core

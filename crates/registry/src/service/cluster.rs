@@ -200,8 +200,7 @@ impl ClusterService {
     /// Puts a node, given by name or id, back into service.
     async fn undrain_node(&self, node: &str, sender: &ProgressSender) -> Result<(), Status> {
         self.check_membership()?;
-        let (id, address) = self.locate(node)?;
-        let response = self.undrain_step(id, &address).await;
+        let response = self.undrain_step(self.locate(node)?).await;
         let response = response.map_err(|status| not_undrained(node, &status))?;
         let message = match response.was_drained {
             true => format!("{node} is in service again: its ports are open"),
@@ -210,12 +209,12 @@ impl ClusterService {
         send_progress(sender, message, true, 0).await
     }
 
-    async fn undrain_step(&self, id: u64, address: &str) -> Result<peer::UndrainResponse, Status> {
+    async fn undrain_step(&self, id: u64) -> Result<peer::UndrainResponse, Status> {
         if id == self.core.id().0 {
             return self.core.drain.undrain().await;
         }
         let header = Some(self.core.identity.header(id));
-        let mut client = self.core.client_of(id, address)?;
+        let mut client = self.core.member_client(id)?;
         let call = timeout(
             STEP_TIMEOUT,
             client.undrain(peer::UndrainRequest { header }),
@@ -227,10 +226,7 @@ impl ClusterService {
 
     /// Refuses changes on a node that has not joined a cluster yet.
     fn check_membership(&self) -> Result<(), Status> {
-        let metrics = self.core.raft.metrics();
-        let metrics = metrics.borrow();
-        let mut members = metrics.membership_config.membership().nodes();
-        match members.next() {
+        match self.core.members().first() {
             Some(_) => Ok(()),
             None => Err(Status::failed_precondition(format!(
                 "{} belongs to no cluster yet: query a member of the cluster (--api)",
@@ -240,12 +236,12 @@ impl ClusterService {
     }
 
     async fn drain_step(&self, node: &str) -> Result<peer::DrainResponse, Status> {
-        let (id, address) = self.locate(node)?;
+        let id = self.locate(node)?;
         if id == self.core.id().0 {
             return Ok(self.core.drain.drain(self.names.count()));
         }
         let header = Some(self.core.identity.header(id));
-        let mut client = self.core.client_of(id, &address)?;
+        let mut client = self.core.member_client(id)?;
         let call = timeout(STEP_TIMEOUT, client.drain(peer::DrainRequest { header })).await;
         let response = call.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
         let response = response.map_err(|status| {
@@ -257,22 +253,12 @@ impl ClusterService {
         Ok(response.into_inner())
     }
 
-    /// The id and the address of a member.
-    fn locate(&self, node: &str) -> Result<(u64, String), Status> {
-        let metrics = self.core.raft.metrics().borrow().clone();
-        let members = metrics.membership_config.membership();
-        let by_name = members.nodes().find(|(_, member)| member.name == node);
-        let by_id = || members.nodes().find(|(id, _)| id.to_string() == node);
-        let (id, member) = by_name.or_else(by_id).ok_or_else(|| {
-            let mut names: Vec<&str> = members.nodes().map(|(_, member)| &*member.name).collect();
-            names.sort_unstable();
-            let names = names.join(", ");
-            Status::not_found(format!(
-                "no node {node:?} in the cluster: there are {names}"
-            ))
-        })?;
-        let address = self.core.address(*id, Some(member)).unwrap_or_default();
-        Ok((*id, address.to_string()))
+    /// The id of a member.
+    fn locate(&self, node: &str) -> Result<u64, Status> {
+        let roster = self.membership.roster();
+        roster
+            .find(node)
+            .ok_or_else(|| Status::not_found(roster.unknown(node)))
     }
 }
 

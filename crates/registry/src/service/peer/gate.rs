@@ -202,8 +202,7 @@ impl PeerGate {
         reported: &StoredMembership,
         read: impl FnOnce(&MembershipView<'_>) -> T,
     ) -> T {
-        let metrics = self.core.raft.metrics();
-        let logged = Arc::clone(&metrics.borrow().membership_config);
+        let logged = self.core.membership();
         self.core.replica.read(|applied| {
             read(&MembershipView {
                 logged: &logged,
@@ -252,8 +251,7 @@ impl PeerGate {
     }
 
     fn refuse_non_member(&self, caller: &Caller, id: NodeId) -> Status {
-        let metrics = self.core.raft.metrics();
-        let logged = Arc::clone(&metrics.borrow().membership_config);
+        let logged = self.core.membership();
         if logged.membership().get_node(&id.0).is_some() || !self.core.is_leader() {
             return Status::unavailable(format!("node {id} is not a known member of the cluster"));
         }

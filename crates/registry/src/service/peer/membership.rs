@@ -109,8 +109,7 @@ impl MembershipService {
 
     /// The membership, disclosed only to a member. The caller has checked the name in `hello`.
     fn membership_for(&self, hello: &pb::HelloRequest) -> Option<pb::StoredMembership> {
-        let metrics = self.core.raft.metrics();
-        let logged = Arc::clone(&metrics.borrow().membership_config);
+        let logged = self.core.membership();
         let member = logged.membership().get_node(&hello.id)?;
         (member.name == hello.name).then(|| (&*logged).into())
     }

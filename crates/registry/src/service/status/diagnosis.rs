@@ -46,14 +46,11 @@ impl Diagnosis<'_> {
 
     pub(super) fn received(&self) -> impl Iterator<Item = (&str, &pb::ReportResponse)> {
         let nodes = self.status.nodes.iter();
-        nodes.filter_map(|node| match self.reports.get(&node.id)? {
-            MemberReport::Received(report) => Some((&*node.node, report)),
-            MemberReport::Missing(_) => None,
-        })
+        nodes.filter_map(|node| Some((&*node.node, self.reports.get(&node.id)?.as_ref().ok()?)))
     }
 
     fn is_reachable(&self, node: &Node) -> bool {
-        !matches!(self.reports.get(&node.id), Some(MemberReport::Missing(_)))
+        !matches!(self.reports.get(&node.id), Some(Err(_)))
     }
 
     fn voters(&self) -> impl Iterator<Item = &Node> {
@@ -111,7 +108,7 @@ impl Diagnosis<'_> {
         let down = format!("{name} is down or cut off ({address}: {problem})");
         let report = self.reports.get(&node.id);
         match (self.is_reachable(node), has_leader) {
-            _ if matches!(report, Some(MemberReport::Received(own)) if own.has_fault) => None,
+            _ if matches!(report, Some(Ok(own)) if own.has_fault) => None,
             (false, false) => Some(down),
             (false, true) => Some(format!(
                 "{down}: start it or fix the connection; if it is permanently lost, run \"switchyard cluster \

@@ -17,7 +17,7 @@ use tonic::Status;
 use self::comparison::Comparison;
 use self::diagnosis::Diagnosis;
 use crate::NodeId;
-use crate::cluster::{Core, Leader, MemberReport, ReadCoalescer, not_the_leader};
+use crate::cluster::{Core, Leader, ReadCoalescer, not_the_leader};
 use crate::incarnation::OwnLease;
 use crate::leader::LeaseManager;
 use crate::pb::cluster::node::Role;
@@ -110,12 +110,12 @@ impl StatusBuilder {
         let mut status = self.base_status(progress.unwrap_or_default());
         for node in &mut status.nodes {
             match reports.get(&node.id) {
-                Some(MemberReport::Received(report)) => {
+                Some(Ok(report)) => {
                     node.version.clone_from(&report.version);
                     node.drained = report.drained;
                     node.applied = node.applied.max(report.applied);
                 }
-                Some(MemberReport::Missing(reason)) if node.problem.is_empty() => {
+                Some(Err(reason)) if node.problem.is_empty() => {
                     node.problem.clone_from(reason);
                 }
                 _ => {}
