@@ -120,7 +120,7 @@ impl Core {
     }
 
     /// Ready when this node knows of a leader other than `leader`.
-    async fn until_replaced(&self, leader: Option<u64>) {
+    pub(crate) async fn until_replaced(&self, leader: Option<u64>) {
         let mut metrics = self.raft.metrics();
         let replaced = metrics.wait_for(|metrics| {
             metrics.current_leader.is_some() && metrics.current_leader != leader

@@ -13,7 +13,7 @@ use super::lifecycle::IncarnationState;
 use crate::Incarnation;
 use crate::cluster::{Core, find_leader};
 use crate::joining::until_vote_unneeded;
-use crate::leader::{LeaseManager, RenewalOutcome, lease_ms};
+use crate::leader::{LeaseManager, lease_ms};
 use crate::pb::peer as pb;
 use crate::progress::Progress;
 use crate::timers::{failsafe_margin, renewal_interval, renewal_retry, renewal_timeout};
@@ -166,7 +166,7 @@ impl LeaseKeeper {
                 tokio::select! {
                     biased;
                     _ = timeout(renewal_timeout(lease), find_leader(&self.core)) => {}
-                    () = self.until_replaced(leader) => continue,
+                    () = self.core.until_replaced(leader) => continue,
                 }
             }
             let sent_at = Instant::now();
@@ -183,7 +183,7 @@ impl LeaseKeeper {
             let outcome = tokio::select! {
                 biased;
                 outcome = timeout(renewal_timeout(lease), self.renew_with_leader(named)) => outcome,
-                () = self.until_replaced(leader) => continue,
+                () = self.core.until_replaced(leader) => continue,
             };
             let has_response = matches!(outcome, Ok(Ok(_)));
             let is_behind = !is_current && has_response;
@@ -192,13 +192,13 @@ impl LeaseKeeper {
                 self.core.fitness.set_left_behind(!is_current);
             }
             match outcome {
-                Ok(Ok(RenewalOutcome::Renewed { committed })) => {
-                    (renewed, must_apply) = (true, committed);
+                Ok(Ok(response)) if response.renewed => {
+                    (renewed, must_apply) = (true, response.committed);
                     self.own.extend(sent_at, lease);
                 }
-                Ok(Ok(RenewalOutcome::Removed)) => self.end_as_removed(state, alive).await,
-                Ok(Ok(RenewalOutcome::Ended)) if !may_renew => {}
-                Ok(Ok(RenewalOutcome::Ended)) => {
+                Ok(Ok(response)) if response.removed => self.end_as_removed(state, alive).await,
+                Ok(Ok(_)) if !may_renew => {}
+                Ok(Ok(_)) => {
                     self.own.end();
                     let _ = stale.try_send(incarnation);
                 }
@@ -224,7 +224,7 @@ impl LeaseKeeper {
                 // Renew early, because the renewal carries the drain state.
                 _ = drains.next() => {}
                 () = self.core.quorum.until_restored(), if !has_quorum => {}
-                () = self.until_replaced(leader), if !is_settled => {}
+                () = self.core.until_replaced(leader), if !is_settled => {}
                 () = sleep(pause) => {}
             }
         }
@@ -232,16 +232,6 @@ impl LeaseKeeper {
 
     fn elected_leader(&self) -> Option<u64> {
         self.core.raft.metrics().borrow().current_leader
-    }
-
-    /// Waits until a node other than `leader` is elected.
-    async fn until_replaced(&self, leader: Option<u64>) {
-        let mut metrics = self.core.raft.metrics();
-        while self.elected_leader().is_none_or(|id| Some(id) == leader) {
-            if metrics.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
     }
 
     async fn end_as_removed(
@@ -255,7 +245,10 @@ impl LeaseKeeper {
         self.core.fail(self.core.removed(self.core.id()).message());
     }
 
-    async fn renew_with_leader(&self, incarnation: Incarnation) -> Result<RenewalOutcome, Status> {
+    async fn renew_with_leader(
+        &self,
+        incarnation: Incarnation,
+    ) -> Result<pb::RenewResponse, Status> {
         let lease = self.core.config.timings.lease;
         let drained = self.core.drain.is_drained();
         let local = self.liveness.renew(self.core.id(), incarnation, drained);
@@ -268,15 +261,7 @@ impl LeaseKeeper {
                     lease_ms: lease_ms(lease),
                     drained,
                 };
-                Ok(match client.renew(request).await?.into_inner() {
-                    pb::RenewResponse {
-                        renewed: true,
-                        committed,
-                        ..
-                    } => RenewalOutcome::Renewed { committed },
-                    pb::RenewResponse { removed: true, .. } => RenewalOutcome::Removed,
-                    _ => RenewalOutcome::Ended,
-                })
+                Ok(client.renew(request).await?.into_inner())
             });
         renewal.await
     }

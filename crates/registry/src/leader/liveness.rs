@@ -25,17 +25,6 @@ pub(crate) struct LeaseManager {
     drained: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// The outcome of a lease renewal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RenewalOutcome {
-    /// The node must apply the log up to `committed` before it renews again.
-    Renewed { committed: u64 },
-    /// The incarnation has ended: the node must begin another.
-    Ended,
-    /// The node was removed, and must stop.
-    Removed,
-}
-
 impl LeaseManager {
     pub(crate) fn new(core: Core) -> Self {
         let timings = core.config.timings;
@@ -70,13 +59,14 @@ impl LeaseManager {
 // === leases ===
 
 impl LeaseManager {
-    /// Renews the lease of `node`.
+    /// Renews the lease of `node`, unless `incarnation` has ended. The node must apply the log up to
+    /// `committed` before it renews again.
     pub(crate) async fn renew(
         &self,
         node: NodeId,
         incarnation: Incarnation,
         is_drained: bool,
-    ) -> Result<RenewalOutcome, Status> {
+    ) -> Result<pb::RenewResponse, Status> {
         if !self.core.is_leader() {
             return Err(not_the_leader());
         }
@@ -90,7 +80,7 @@ impl LeaseManager {
             return Err(Status::unavailable("the log is not applied yet"));
         }
         if !self.is_current(node, incarnation) {
-            return Ok(RenewalOutcome::Ended);
+            return Ok(pb::RenewResponse::default());
         }
         self.note_drained(node, is_drained);
         let now = Instant::now();
@@ -99,7 +89,11 @@ impl LeaseManager {
         if !leases.renew(node, incarnation, now) {
             return Err(Status::unavailable("the lease has expired"));
         }
-        Ok(RenewalOutcome::Renewed { committed: index })
+        Ok(pb::RenewResponse {
+            renewed: true,
+            committed: index,
+            ..pb::RenewResponse::default()
+        })
     }
 
     fn note_drained(&self, node: NodeId, is_drained: bool) {

@@ -16,6 +16,6 @@ mod transfer;
 
 pub(crate) use self::admission::AddressCheck;
 pub(crate) use self::holds::expire_holds;
-pub(crate) use self::liveness::{LeaseManager, RenewalOutcome, lease_ms};
+pub(crate) use self::liveness::{LeaseManager, lease_ms};
 pub(crate) use self::membership::{MembershipManager, maintain_membership};
 pub(crate) use self::transfer::rebalance_leadership;

@@ -15,7 +15,7 @@ use crate::cluster::{
 };
 use crate::incarnation::restart_leases;
 use crate::joining::{find_occupant, is_member};
-use crate::leader::{AddressCheck, MembershipManager, RenewalOutcome, lease_ms};
+use crate::leader::{AddressCheck, MembershipManager, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
 use crate::raft::InvalidMessage;
@@ -301,11 +301,7 @@ impl membership_server::Membership for MembershipService {
         let incarnation = Incarnation(request.incarnation);
         let liveness = &self.membership.liveness;
         let renewal = liveness.renew(from, incarnation, request.drained);
-        let mut response = pb::RenewResponse::default();
-        if let RenewalOutcome::Renewed { committed } = renewal.await? {
-            (response.renewed, response.committed) = (true, committed);
-        }
-        Ok(Response::new(response))
+        renewal.await.map(Response::new)
     }
 
     async fn fetch(
