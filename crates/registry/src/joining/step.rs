@@ -30,31 +30,36 @@ pub(super) fn check_initial_member(
     initial: &InitialMember,
     response: &pb::HelloResponse,
 ) -> Result<(), JoinError> {
-    let address = initial.address.clone();
-    if response.cluster != own.cluster {
-        return Err(JoinError::OtherCluster {
-            address,
-            theirs: response.cluster.clone(),
-            ours: own.cluster.clone(),
-        });
-    }
-    if response.name != initial.name {
-        return Err(JoinError::OtherNode {
-            address,
-            found: response.name.clone(),
-            expected: initial.name.clone(),
-        });
+    let InitialMember { name, address } = initial;
+    check_cluster_name(own, address, response)?;
+    if response.name != *name {
+        return Err(JoinError::Misconfigured(format!(
+            "{address} is node {:?}, not {name:?}: cluster.members is wrong",
+            response.name
+        )));
     }
     // A node that joined later under an initial member's name and address has no `cluster.members`.
     let joined_later = response.founders.is_empty() && response.cluster_id != 0;
     if !joined_later && response.founders != own.founders {
-        return Err(JoinError::FoundersDiffer {
-            address,
-            theirs: list(&response.founders),
-            ours: list(&own.founders),
-        });
+        let (theirs, ours) = (list(&response.founders), list(&own.founders));
+        return Err(JoinError::Misconfigured(format!(
+            "{address} has another list of cluster.members: {theirs}; here: {ours}"
+        )));
     }
     Ok(())
+}
+
+fn check_cluster_name(
+    own: &pb::HelloRequest,
+    address: &str,
+    response: &pb::HelloResponse,
+) -> Result<(), JoinError> {
+    match (&response.cluster, &own.cluster) {
+        (theirs, ours) if theirs == ours => Ok(()),
+        (theirs, ours) => Err(JoinError::Misconfigured(format!(
+            "{address} belongs to cluster {theirs:?}, not {ours:?}"
+        ))),
+    }
 }
 
 fn list(initial_members: &[pb::Founder]) -> String {
@@ -119,13 +124,7 @@ pub(super) fn step_from_seeds(
 ) -> Result<JoinStep, JoinError> {
     let mut leader = None;
     for (address, response) in others(own, responses) {
-        if response.cluster != own.cluster {
-            return Err(JoinError::OtherCluster {
-                address: address.to_owned(),
-                theirs: response.cluster.clone(),
-                ours: own.cluster.clone(),
-            });
-        }
+        check_cluster_name(own, address, response)?;
         if response.cluster_id != 0 {
             leader = leader.or_else(|| response.leader.clone());
         }
@@ -153,12 +152,11 @@ pub(super) fn check_single_cluster<'a>(
     };
     match members.find(|(_, cluster)| *cluster != first_id) {
         None => Ok(Some(first)),
-        Some((second, second_id)) => Err(JoinError::TwoClusters {
-            first: first.to_owned(),
-            first_id: ClusterId(first_id),
-            second: second.to_owned(),
-            second_id: ClusterId(second_id),
-        }),
+        Some((second, second_id)) => Err(JoinError::Misconfigured(format!(
+            "cluster.seeds lead to two clusters of the same name: {} at {first}, {} at {second}",
+            ClusterId(first_id),
+            ClusterId(second_id)
+        ))),
     }
 }
 
