@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use openraft::{EntryPayload, LogId, StoredMembership};
 use parking_lot::RwLock;
@@ -33,8 +32,6 @@ pub(crate) struct Replica {
     membership_changes: watch::Sender<u64>,
     /// Signalled when the members or their declarations may have changed.
     declaration_changes: watch::Sender<()>,
-    /// Derived from the state, for reading without the lock.
-    cluster_version: AtomicU32,
     /// This node's `general.hosts`; see [`RegistryTable::assume_hosts`].
     hosts: ServedHosts,
 }
@@ -80,7 +77,6 @@ impl Replica {
     pub(crate) fn with_hosts(hosts: ServedHosts) -> Self {
         Self {
             hosts,
-            cluster_version: AtomicU32::new(ClusterVersion::V4.0),
             inner: RwLock::default(),
             routes: Arc::default(),
             applied: watch::Sender::new(0),
@@ -91,18 +87,15 @@ impl Replica {
     }
 
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion(self.cluster_version.load(Ordering::Acquire))
-    }
-
-    fn update_cluster_version(&self, state: &ReplicaState) {
-        let members = state.membership.nodes().map(|(id, _)| NodeId(*id));
-        let members = members.filter(|id| !state.table.is_removed(*id));
-        let lowest = members
-            .filter_map(|id| Some(state.table.node(id)?.version))
-            .min();
+        let lowest = self.read(|state| {
+            // The table has no record of a removed member.
+            let members = state.membership.nodes();
+            members
+                .filter_map(|(id, _)| Some(state.table.node(NodeId(*id))?.version))
+                .min()
+        });
         // A member that is recorded with less can only return upgraded.
-        let version = lowest.map_or(ClusterVersion::V4, |it| it.max(ClusterVersion::V4));
-        self.cluster_version.store(version.0, Ordering::Release);
+        lowest.map_or(ClusterVersion::V4, |it| it.max(ClusterVersion::V4))
     }
 
     pub(crate) fn routes(&self) -> &Arc<Routes> {
@@ -220,7 +213,6 @@ impl Replica {
             state.membership = StoredMembership::new(Some(log_id), membership);
         }
         state.applied = Some(log_id);
-        self.update_cluster_version(state);
         if delta.changes.is_empty() {
             return;
         }
@@ -257,7 +249,6 @@ impl Replica {
             ..DeltaHistory::default()
         };
         inner.installed = revision;
-        self.update_cluster_version(&inner.state);
         self.membership_changes.send_replace(revision);
         self.declaration_changes.send_replace(());
         self.routes.apply(&inner.state.table, &delta);

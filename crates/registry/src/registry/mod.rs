@@ -492,7 +492,6 @@ impl Registry {
     }
 
     /// The highest version that all members are known to support, including members that are down.
-    /// Costs one atomic load.
     ///
     /// It is at least 4, and falls when a member is downgraded. A member that has never joined does not
     /// count. Check it before writing a new format, not before using state that
