@@ -1,21 +1,22 @@
-//! An accepted gRPC connection, and the middleware that moves it from the unauthenticated to the
-//! authenticated limiter (contract G4).
+//! A gRPC connection that can be ended from outside, and the middleware that moves an accepted one
+//! from the unauthenticated to the authenticated limiter (contract G4).
 
 use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
 use switchyard_listener::{ConnectionLimiter, ConnectionPermit};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
-use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
@@ -25,16 +26,19 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// RFC 9113 §3.4.
 const PREFACE_LEN: usize = 24;
 
-/// An accepted connection, with or without TLS. Its requests carry a [`ConnectionInfo`]. Once it is
-/// evicted, any I/O that would block fails.
-pub(crate) struct GrpcConnection {
+/// A stream whose I/O fails, once it would block, after an eviction or a revocation. Tokio's
+/// cooperative scheduling makes reads return `Pending` regularly, even under load.
+pub(crate) struct Interruptible<I> {
     stream: Box<dyn PeerStream>,
-    info: ConnectionInfo,
+    /// Resolves with the reason to close. `None` after it has resolved.
+    end: Option<BoxFuture<'static, io::Error>>,
     preface: Option<Preface>,
-    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// The only lasting strong reference, so that requests do not keep the slot occupied.
-    _permit: Arc<ConnectionPermit>,
+    info: I,
 }
+
+/// An accepted connection, with or without TLS. Its requests carry a [`ConnectionInfo`]. It has the
+/// only lasting strong reference to its permit, so that requests do not keep the slot occupied.
+pub(crate) type GrpcConnection = Interruptible<(ConnectionInfo, Arc<ConnectionPermit>)>;
 
 /// The part of the HTTP/2 preface that has not arrived yet.
 struct Preface {
@@ -42,37 +46,68 @@ struct Preface {
     deadline: Pin<Box<Sleep>>,
 }
 
+impl Interruptible<()> {
+    pub(super) fn dialled(
+        stream: impl PeerStream + 'static,
+        end: BoxFuture<'static, io::Error>,
+    ) -> Self {
+        Self {
+            stream: Box::new(stream),
+            end: Some(end),
+            preface: None,
+            info: (),
+        }
+    }
+}
+
 impl GrpcConnection {
     /// Holds `permit` until dropped. The first successful call moves it to `authenticated`.
     pub(super) fn new(
         stream: impl PeerStream + 'static,
+        revoked: BoxFuture<'static, io::Error>,
         caller: Caller,
         permit: ConnectionPermit,
         authenticated: Arc<ConnectionLimiter>,
     ) -> Self {
         let evicted = Box::pin(permit.token().cancelled_owned());
+        let end = select(evicted, revoked).map(|first| match first {
+            Either::Left(_) => io::Error::from(io::ErrorKind::ConnectionAborted),
+            Either::Right((reason, _)) => reason,
+        });
         let permit = Arc::new(permit);
+        let info = ConnectionInfo {
+            caller,
+            permit: Arc::downgrade(&permit),
+            authenticated,
+        };
         Self {
             stream: Box::new(stream),
-            info: ConnectionInfo {
-                caller,
-                permit: Arc::downgrade(&permit),
-                authenticated,
-            },
+            end: Some(end.boxed()),
             preface: Some(Preface {
                 missing: PREFACE_LEN,
                 deadline: Box::pin(sleep(PREFACE_TIMEOUT)),
             }),
-            evicted,
-            _permit: permit,
+            info: (info, permit),
         }
     }
+}
 
-    /// Handles an operation that would block: stays pending, or fails if the connection was
-    /// evicted.
-    fn wait<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
-        let evicted = self.evicted.as_mut().poll(cx);
-        evicted.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
+impl<I> Interruptible<I> {
+    /// Passes on the result of an operation, unless it would block after the end.
+    fn check<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            return polled;
+        }
+        let reason = match &mut self.end {
+            Some(end) => ready!(end.as_mut().poll(cx)),
+            None => io::ErrorKind::ConnectionAborted.into(),
+        };
+        self.end = None;
+        Poll::Ready(Err(reason))
     }
 }
 
@@ -88,21 +123,23 @@ impl Connected for GrpcConnection {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> ConnectionInfo {
-        self.info.clone()
+        self.info.0.clone()
     }
 }
 
-impl AsyncRead for GrpcConnection {
+impl<I: Unpin> AsyncRead for Interruptible<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let mut polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        if polled.is_pending() {
-            polled = self.wait(cx);
+        // Nothing more is read from a peer that has lost its trust.
+        if self.end.is_none() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        let polled = self.check(cx, polled);
         let Some(preface) = &mut self.preface else {
             return polled;
         };
@@ -115,16 +152,14 @@ impl AsyncRead for GrpcConnection {
     }
 }
 
-impl AsyncWrite for GrpcConnection {
+impl<I: Unpin> AsyncWrite for Interruptible<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match Pin::new(&mut self.stream).poll_write(cx, bytes) {
-            Poll::Pending => self.wait(cx),
-            written => written,
-        }
+        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.check(cx, polled)
     }
 
     fn poll_write_vectored(
@@ -132,10 +167,8 @@ impl AsyncWrite for GrpcConnection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match Pin::new(&mut self.stream).poll_write_vectored(cx, slices) {
-            Poll::Pending => self.wait(cx),
-            written => written,
-        }
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.check(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -143,10 +176,8 @@ impl AsyncWrite for GrpcConnection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match Pin::new(&mut self.stream).poll_flush(cx) {
-            Poll::Pending => self.wait(cx),
-            flushed => flushed,
-        }
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.check(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -219,7 +250,6 @@ mod tests {
     use axum::Router;
     use axum::body::Body;
     use axum::routing::get;
-    use futures::FutureExt;
     use hyper::service::Service;
     use hyper_util::service::TowerToHyperService;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -235,7 +265,13 @@ mod tests {
         let (client, server) = duplex(64);
         let permit = unauthenticated.admit(ADDRESS).await;
         let caller = Caller::default();
-        let connection = GrpcConnection::new(server, caller, permit, Arc::clone(authenticated));
+        let connection = GrpcConnection::new(
+            server,
+            Box::pin(std::future::pending()),
+            caller,
+            permit,
+            Arc::clone(authenticated),
+        );
         (client, connection)
     }
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::{LivePortTls, PeerTls, Revocable, explain_with};
+use super::{Interruptible, LivePortTls, PeerTls, explain_with, revocation};
 use crate::process::PlainPeerDialer;
 use crate::timers::PEER_CONNECT_TIMEOUT;
 
@@ -84,9 +84,8 @@ impl Dialer for TlsDialer {
             let connecting = TlsConnector::from(client).connect(host, stream);
             match connecting.await {
                 Ok(stream) => {
-                    let (_, session) = stream.get_ref();
-                    let chain = session.peer_certificates().map(<[_]>::to_vec);
-                    let stream = Revocable::new(stream, port, chain.as_deref());
+                    let revoked = revocation(port, stream.get_ref().1);
+                    let stream = Interruptible::dialled(stream, revoked);
                     Ok(Box::new(stream) as Box<dyn PeerStream>)
                 }
                 Err(error) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use futures::future::{BoxFuture, pending};
 use switchyard_listener::system::{TcpListener, TcpStream};
 use switchyard_listener::tls::{self, dns_names};
 use switchyard_listener::{ConnectionLimiter, ConnectionPermit, LogLimit, accept_on};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{GrpcConnection, LivePortTls, PortTls, Revocable, explain_with};
+use super::{GrpcConnection, LivePortTls, PortTls, explain_with, revocation};
 use crate::process::watched;
 use crate::task::spawn;
 
@@ -100,7 +101,9 @@ impl GrpcPort {
                 address: Some(address),
                 names: None,
             };
-            return self.enqueue(stream, caller, permit).await;
+            return self
+                .enqueue(stream, Box::pin(pending()), caller, permit)
+                .await;
         };
         // Mark the configuration as seen, so that the connection notices every later reload.
         let mut tls = tls.clone();
@@ -113,10 +116,8 @@ impl GrpcPort {
                 secured = port.handshake(&current, stream, address) => secured,
             };
             if let Some((stream, caller)) = secured {
-                let (_, session) = stream.get_ref();
-                let chain = session.peer_certificates().map(<[_]>::to_vec);
-                let stream = Revocable::new(stream, tls, chain.as_deref());
-                port.enqueue(stream, caller, permit).await;
+                let revoked = revocation(tls, stream.get_ref().1);
+                port.enqueue(stream, revoked, caller, permit).await;
             }
         });
     }
@@ -155,11 +156,12 @@ impl GrpcPort {
     async fn enqueue(
         &self,
         stream: impl PeerStream + 'static,
+        revoked: BoxFuture<'static, io::Error>,
         caller: Caller,
         permit: ConnectionPermit,
     ) {
         let authenticated = Arc::clone(&self.authenticated);
-        let connection = GrpcConnection::new(stream, caller, permit, authenticated);
+        let connection = GrpcConnection::new(stream, revoked, caller, permit, authenticated);
         // An error means that the server has ended.
         let _ = self.ready.send(Ok(connection)).await;
     }

@@ -22,12 +22,12 @@ mod secret;
 
 pub(crate) use api::{ApiDialer, ServerTrust, api_server};
 pub(crate) use ca_file::CaFile;
-use connection::GrpcConnection;
+use connection::{GrpcConnection, Interruptible};
 pub(crate) use connection::{StayUnauthenticated, authenticate_on_entry, authenticate_on_success};
 pub(crate) use dialer::TlsDialer;
 use explain::{explain, explain_with};
 pub(crate) use incoming::{GrpcPortLimits, incoming};
 pub(crate) use peer_tls::{PeerFiles, PeerTls};
-use port_tls::{ALPN, Revocable};
+use port_tls::{ALPN, revocation};
 pub(crate) use port_tls::{LivePortTls, PortTls};
 pub(crate) use secret::{ClusterCa, ClusterSecret, NodeCertificate};
