@@ -28,7 +28,7 @@ impl Default for Timings {
 
 // === A node's lease ===
 
-/// The shortest lease that outlasts an election of `election`; see [`longest_renewal_gap`].
+/// The shortest lease that outlasts an election of `election`, and the attempts to renew around it.
 #[must_use]
 pub fn min_lease(election: Duration) -> Duration {
     election * 5 / 2
@@ -48,13 +48,6 @@ pub(crate) fn renewal_timeout(lease: Duration) -> Duration {
 /// The pause after a failed renewal.
 pub(crate) fn renewal_retry(lease: Duration) -> Duration {
     lease / 20
-}
-
-/// The time between two renewals if the leader fails just before the second, and an attempt starts
-/// just before the election ends.
-#[must_use]
-pub fn longest_renewal_gap(lease: Duration, election: Duration) -> Duration {
-    renewal_interval(lease) + election + renewal_timeout(lease) + renewal_retry(lease)
 }
 
 /// A leader that has confirmed no renewal for longer, not even its own, had lost its quorum.
@@ -137,7 +130,10 @@ mod tests {
     fn the_shortest_lease_outlasts_an_election() {
         for election in (10..=600_000).map(Duration::from_millis) {
             let lease = min_lease(election);
-            assert!(longest_renewal_gap(lease, election) < lease, "{lease:?}");
+            // The leader fails just before a renewal, and an attempt starts as the election ends.
+            let gap =
+                renewal_interval(lease) + election + renewal_timeout(lease) + renewal_retry(lease);
+            assert!(gap < lease, "{lease:?}");
         }
     }
 

@@ -13,8 +13,8 @@ use crate::raft::ReplicaState;
 use crate::service::convert;
 use crate::table::{NodeView, TableCommand};
 use crate::{
-    ConnectionKey, DomainKey, Hold, InstanceRole, Name, NoQuorum, NodeId, Registration,
-    RegistrationError, RegistrationId, TokenDigest,
+    ConnectionKey, DomainKey, Hold, Name, NoQuorum, NodeId, RegistrationError, RegistrationId,
+    TokenDigest,
 };
 
 /// The number of registration ids that one process may use.
@@ -116,26 +116,6 @@ impl Registry {
             rows.map(|it| convert::component(&it)).collect()
         })
     }
-
-    /// The row and the role of an instance of this node, once it is committed.
-    #[must_use]
-    pub fn instance(
-        &self,
-        name: &Name,
-        id: RegistrationId,
-    ) -> Option<(Registration, InstanceRole)> {
-        self.core.replica.read(|state| {
-            let row = state
-                .table
-                .rows_on(name, self.node_id())
-                .iter()
-                .find(|it| it.id == id)?;
-            Some((
-                state.table.registration(name, row),
-                state.table.role(name, row),
-            ))
-        })
-    }
 }
 
 // === instances that outlive their connections ===
@@ -197,13 +177,6 @@ impl Registry {
         let deadline = Instant::now() + self.core.config.timings.propose;
         let committed = self.core.submit(&batch, deadline).await;
         committed.map(drop).map_err(|_| NoQuorum)
-    }
-
-    /// Until when the table keeps this node's instances that have `hold`, connected or awaited, if
-    /// the node is cut off from now on. `None` between two incarnations.
-    #[must_use]
-    pub fn keeps_rows_until(&self, hold: Duration) -> Option<Instant> {
-        self.view(|view| view.keeps_rows_until(hold))
     }
 
     /// Whether the member `node` responds to a request within `limit`.
