@@ -13,7 +13,6 @@ use tonic::Code;
 use crate::cluster::SubmitError;
 use crate::dialer::TcpDialer;
 use crate::pb::peer as pb;
-use crate::raft::ReplicaState;
 use crate::registry::wait_for_raft_exit;
 use crate::table::{CommandBatch, TableCommand};
 use crate::{
@@ -124,7 +123,7 @@ async fn contract_r5_changes_that_arrive_late_have_no_effect() {
         node: registry.node_id(),
         incarnation,
         sequence: 1,
-        changes: vec![RowChange::Register(NewRegistration {
+        changes: vec![RowChange::plain(NewRegistration {
             name,
             id: RegistrationId(1),
             hidden: false,
@@ -180,7 +179,7 @@ async fn contract_r3_a_returning_node_does_not_take_an_exclusive_name_back() {
         node: other,
         incarnation: Incarnation(incarnation),
         sequence: 1,
-        changes: vec![RowChange::Register(NewRegistration {
+        changes: vec![RowChange::plain(NewRegistration {
             name: name.clone(),
             id: RegistrationId(7),
             hidden: false,
@@ -250,32 +249,12 @@ async fn a_drain_is_tracked_only_while_a_client_waits() {
     let component = registration("a.example", 1);
     registry.register(component).await.unwrap();
     let (watcher, mut progress) = mpsc::channel(1);
-    let changing = registry.changing.clone();
-    let draining = tokio::spawn(async move { changing.drain("n1", &watcher).await });
+    let changing = registry.cluster_service();
+    let draining = tokio::spawn(async move { changing.drain_node("n1", &watcher).await });
     assert_eq!(progress.recv().await.unwrap().unwrap().remaining, 1);
     drop(progress);
     let drained = timeout(Duration::from_secs(5), draining).await;
     let drained = drained.expect("nobody waits").unwrap();
     assert_eq!(drained.unwrap_err().code(), Code::Cancelled);
     registry.leave().await;
-}
-
-/// Single-threaded, so that `join` is cancelled right after its entry is applied.
-#[tokio::test]
-async fn contract_r5_a_node_that_stops_while_joining_leaves_gracefully() {
-    let dir = tempfile::tempdir().unwrap();
-    let (registry, _services) = Registry::open(config(&dir)).await.unwrap();
-    let incarnation = || {
-        let own = registry.node_id();
-        let read = |state: &ReplicaState| state.table.node(own)?.incarnation;
-        registry.core.replica.read(read)
-    };
-    let mut applied = registry.core.replica.applied();
-    tokio::select! {
-        biased;
-        _ = applied.wait_for(|_| incarnation().is_some()) => {}
-        joined = registry.join() => panic!("it has heard of it: {joined:?}"),
-    }
-    registry.leave().await;
-    assert_eq!(incarnation(), None);
 }

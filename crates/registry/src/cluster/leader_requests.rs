@@ -70,7 +70,7 @@ impl Core {
             Some(Leader::Me) => return local.await,
             Some(Leader::Other { id, address }) => (id, address),
         };
-        let client = self.client_of(id, &address)?;
+        let client = self.client_named(id, self.name_of(id), &address)?;
         match timeout(limit, remote(client, self.identity.header(id))).await {
             Ok(response) => Ok(response?),
             Err(_) => Err(Status::deadline_exceeded("the leader does not answer").into()),
@@ -120,7 +120,7 @@ impl Core {
     }
 
     /// Ready when this node knows of a leader other than `leader`.
-    async fn until_replaced(&self, leader: Option<u64>) {
+    pub(crate) async fn until_replaced(&self, leader: Option<u64>) {
         let mut metrics = self.raft.metrics();
         let replaced = metrics.wait_for(|metrics| {
             metrics.current_leader.is_some() && metrics.current_leader != leader

@@ -30,8 +30,7 @@ use crate::incarnation::{
 };
 use crate::joining::{JoinError, become_member, fail_if_superseded, refuse_if_copy};
 use crate::leader::{
-    AdminOperations, LeaseManager, MembershipManager, expire_holds, maintain_membership,
-    rebalance_leadership,
+    LeaseManager, MembershipManager, expire_holds, maintain_membership, rebalance_leadership,
 };
 use crate::pb::cluster::StatusResponse;
 use crate::profile::HashedProfile;
@@ -41,8 +40,7 @@ use crate::raft::wire::{ChannelKind, ClusterId};
 use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{
-    ApiServices, ChangeRunner, ClusterService, DomainsService, FreshnessCheck, RegistryService,
-    StatusCollector,
+    ApiServices, ClusterService, DomainsService, FreshnessCheck, RegistryService, StatusCollector,
 };
 use crate::table::{Loss, Routes};
 use crate::timers::STALL_LIMIT;
@@ -61,7 +59,6 @@ pub struct Registry {
     lifecycle: Lifecycle,
     observer: StatusCollector,
     lease: OwnLease,
-    pub(crate) changing: ChangeRunner,
     reconciler: Reconciler,
     claims: DomainClaims,
     membership: MembershipManager,
@@ -130,20 +127,11 @@ impl Registry {
         let gate = PeerGate::new(&core);
         tasks.spawn(maintain_membership(membership.clone()));
         tasks.spawn(rebalance_leadership(membership.clone()));
-        let operations = AdminOperations::new(membership.clone());
-        let services = PeerServices::new(
-            &core,
-            &gate,
-            &membership,
-            &operations,
-            &reconciler,
-            claims.declared(),
-        );
+        let services = PeerServices::new(&core, &gate, &membership, &reconciler, claims.declared());
         let registry = Self {
             lifecycle,
             observer: StatusCollector::new(core.clone(), liveness, lease.clone()),
             lease,
-            changing: ChangeRunner::new(core.clone(), operations, reconciler.clone()),
             reconciler,
             claims,
             membership,
@@ -165,7 +153,7 @@ impl Registry {
     /// The members with which replication may be failing. Empty in a healthy cluster.
     fn suspect_members(&self) -> BTreeSet<u64> {
         if !self.lease.is_valid() {
-            let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+            let members = self.core.membership();
             members.voter_ids().collect()
         } else if self.core.is_leader() {
             self.membership.overdue_members()
@@ -374,7 +362,7 @@ impl Registry {
     /// Releases a name if `id` still holds it (contract R5). Returns at once, and retries in the
     /// background until the change is committed.
     pub fn unregister(&self, name: &Name, id: RegistrationId) {
-        self.reconciler.unregister(name, id);
+        self.reconciler.change(|rows| rows.release(name, id));
     }
 
     /// Performs a quorum read: waits until this node's table has everything committed before the
@@ -482,7 +470,7 @@ impl Registry {
     /// off. Members that have never joined are left out.
     #[must_use]
     pub fn absent_members(&self) -> Vec<String> {
-        let members = Arc::clone(&self.core.raft.metrics().borrow().membership_config);
+        let members = self.core.membership();
         let is_absent = |id| {
             let has_joined = self
                 .core
@@ -504,7 +492,6 @@ impl Registry {
     }
 
     /// The highest version that all members are known to support, including members that are down.
-    /// Costs one atomic load.
     ///
     /// It is at least 4, and falls when a member is downgraded. A member that has never joined does not
     /// count. Check it before writing a new format, not before using state that
@@ -580,20 +567,29 @@ impl Registry {
     pub fn api_services(&self, prepare: PrepareDomain) -> ApiServices {
         let core = self.core.clone();
         let cluster_id = move || core.cluster().map_or(0, |id| id.0);
-        ApiServices::new(
-            RegistryService::new(
+        ApiServices {
+            registry: RegistryService::new(
                 Arc::clone(&self.core.replica),
                 self.confirm.clone(),
                 FreshnessCheck::new(self.confirm.clone(), cluster_id, &self.core.tasks),
                 prepare,
             ),
-            ClusterService::new(self.observer.clone(), self.changing.clone()),
-            DomainsService {
+            cluster: self.cluster_service(),
+            domains: DomainsService {
                 claims: self.claims.clone(),
                 confirm: self.confirm.clone(),
                 prepare,
             },
-        )
+        }
+    }
+
+    pub(crate) fn cluster_service(&self) -> ClusterService {
+        ClusterService {
+            core: self.core.clone(),
+            observer: self.observer.clone(),
+            membership: self.membership.clone(),
+            names: self.reconciler.clone(),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::cluster::{
 };
 use crate::incarnation::restart_leases;
 use crate::joining::{find_occupant, is_member};
-use crate::leader::{AddressCheck, AdminOperations, MembershipManager, RenewalOutcome, lease_ms};
+use crate::leader::{AddressCheck, MembershipManager, lease_ms};
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_server;
 use crate::raft::InvalidMessage;
@@ -28,7 +28,6 @@ use crate::{ClusterId, Incarnation, NodeId};
 pub(crate) struct MembershipService {
     core: Core,
     membership: MembershipManager,
-    operations: AdminOperations,
     names: Reconciler,
     gate: PeerGate,
     addresses: AddressCheck,
@@ -75,13 +74,11 @@ impl MembershipService {
         core: &Core,
         gate: &PeerGate,
         membership: &MembershipManager,
-        operations: &AdminOperations,
         names: &Reconciler,
     ) -> Self {
         Self {
             core: core.clone(),
             membership: membership.clone(),
-            operations: operations.clone(),
             names: names.clone(),
             gate: gate.clone(),
             addresses: AddressCheck::new(core.clone()),
@@ -112,8 +109,7 @@ impl MembershipService {
 
     /// The membership, disclosed only to a member. The caller has checked the name in `hello`.
     fn membership_for(&self, hello: &pb::HelloRequest) -> Option<pb::StoredMembership> {
-        let metrics = self.core.raft.metrics();
-        let logged = Arc::clone(&metrics.borrow().membership_config);
+        let logged = self.core.membership();
         let member = logged.membership().get_node(&hello.id)?;
         (member.name == hello.name).then(|| (&*logged).into())
     }
@@ -305,11 +301,7 @@ impl membership_server::Membership for MembershipService {
         let incarnation = Incarnation(request.incarnation);
         let liveness = &self.membership.liveness;
         let renewal = liveness.renew(from, incarnation, request.drained);
-        let mut response = pb::RenewResponse::default();
-        if let RenewalOutcome::Renewed { committed } = renewal.await? {
-            (response.renewed, response.committed) = (true, committed);
-        }
-        Ok(Response::new(response))
+        renewal.await.map(Response::new)
     }
 
     async fn fetch(
@@ -344,8 +336,8 @@ impl membership_server::Membership for MembershipService {
             .change
             .ok_or_else(|| Status::invalid_argument("the request has no change"))?;
         // Spawned, so that the step completes if the caller cancels.
-        let operations = self.operations.clone();
-        let step = async move { operations.step(from, change).await };
+        let membership = self.membership.clone();
+        let step = async move { membership.step(from, change).await };
         let step = self.core.tasks.spawn(step).await;
         Ok(Response::new(task_result(step)?))
     }
