@@ -15,7 +15,7 @@ mod uplink_check;
 
 pub(crate) use check::{ANY_NAME, CHECK_FLAG, check_element, unfit_element};
 pub use check::{CHECK_INTERVAL, ConnectorReport};
-pub(crate) use connection::{PingKey, PingReply};
+pub(crate) use connection::PingKey;
 pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Registrar, Supervision};
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub(crate) use resumption::{LoginObstacle, RS};

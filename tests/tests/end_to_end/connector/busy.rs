@@ -33,32 +33,3 @@ fn contract_b6_the_next_node_ends_a_silent_instance_after_one_timeout() -> Resul
         Ok(())
     })
 }
-
-#[test]
-fn contract_a9_a_frozen_instance_stays_down_when_it_resumes() -> Result<()> {
-    simulate!();
-    start(3, &recommended().replace("10000", "30000"))?.run(|cluster| {
-        let mut users = cluster[2].connect("users.test")?;
-        let connector = Connector::to(cluster, &[0, 1])?;
-        let mut gateway = connector.connect_to_first(GATEWAY)?;
-        let ping = gateway.receive()?;
-        gateway.send(&format!(
-            "<iq type='result' id='{}'/>",
-            ping.attribute("id")
-        ))?;
-        users.send(&format!("<message from='u@users.test' to='{GATEWAY}'/>").repeat(60))?;
-        thread::sleep(Duration::from_secs(20));
-        cluster[0].kill();
-        connector.wait_for_log("Component resumed")?;
-        let expect_down = |expected: bool| {
-            thread::sleep(Duration::from_secs(1));
-            let status = cluster[1].switchyard(&["status"])?.stdout;
-            let is_down = |row: &str| row.split_whitespace().take(2).eq([GATEWAY, "down"]);
-            ensure!(status.lines().any(is_down) == expected, "{status}");
-            Ok(())
-        };
-        expect_down(true)?;
-        gateway.send_message("users.test", "back")?;
-        expect_down(false)
-    })
-}

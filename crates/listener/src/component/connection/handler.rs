@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::pings::{PingKey, PingReport, Pings, is_for_ping_sender};
+use super::pings::{PingKey, Pings, is_for_ping_sender};
 use super::resumable::ResumableInput;
 use crate::component::router::RouteSession;
 use crate::outbox::{Delivery, Outbox};
@@ -81,19 +81,6 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         buffer: &[u8],
         element: &Stanza,
     ) -> ControlFlow<ReadEnd> {
-        if self.resumable.is_some()
-            && let Some(report) = PingReport::parse(buffer, element)
-        {
-            match (&self.pings, report) {
-                (Some(pings), PingReport::Responsive { stall }) => {
-                    pings.note_responsive(stall);
-                    self.outbox.meter().set_stall(stall);
-                }
-                (Some(pings), PingReport::History) => pings.note_history(),
-                (None, _) => {}
-            }
-            return ControlFlow::Continue(());
-        }
         let reply = self.ping_key.reply_in(buffer, element);
         if (reply.is_some() || is_for_ping_sender(buffer, element, &self.rule.domain))
             && !self
@@ -114,14 +101,15 @@ impl<S: RouteSession> StreamHandler for ComponentHandler<S> {
         match &mut self.resumable {
             Some(resumable) if !element.is_stream_error() => {
                 let is_starting = || self.outbox.meter().is_command_starting() == Some(true);
-                let was_starting = is_starting();
-                let result =
-                    resumable.handle_element(buffer, element, &self.outbox, &mut self.session);
-                if let Some(pings) = self
-                    .pings
-                    .as_ref()
-                    .filter(|_| is_starting() != was_starting)
-                {
+                let (was_starting, pings) = (is_starting(), self.pings.as_deref());
+                let result = resumable.handle_element(
+                    buffer,
+                    element,
+                    &self.outbox,
+                    pings,
+                    &mut self.session,
+                );
+                if let Some(pings) = pings.filter(|_| is_starting() != was_starting) {
                     pings.note_command(was_starting);
                 }
                 match result {

@@ -42,7 +42,7 @@ use heartbeats::PermitSources;
 use negotiation::{ComponentNegotiation, NegotiationError, NegotiationStep};
 use pings::{NameRecords, Pings};
 
-pub(crate) use pings::{PingKey, PingReply};
+pub(crate) use pings::PingKey;
 
 impl Listener {
     /// Serves components until `shutdown` is cancelled.

@@ -8,6 +8,7 @@ use strum::VariantArray;
 use tokio_util::sync::CancellationToken;
 
 use super::heartbeats::PermitSource;
+use super::pings::Pings;
 use crate::component::check::problem_in;
 use crate::component::registrar::{Registrar, Supervision};
 use crate::component::resumption::RS;
@@ -139,6 +140,7 @@ impl ResumableInput {
         buffer: &[u8],
         element: &Stanza,
         outbox: &Outbox,
+        pings: Option<&Pings>,
         session: &mut impl RouteSession,
     ) -> Result<(), StreamError> {
         let Some(element) = parse(buffer, element) else {
@@ -156,6 +158,8 @@ impl ResumableInput {
                     ));
                 }
             }
+            (RS, "responsive") => pings.map_or((), Pings::note_responsive),
+            (RS, "history") => pings.map_or((), Pings::note_history),
             _ if self.state != State::Open => {}
             (SM, "r") => {
                 let end = (self.received, session.next_number());

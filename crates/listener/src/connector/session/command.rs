@@ -85,12 +85,12 @@ impl ConnectorSession {
 
     /// Whether this or an earlier run of the command has replied to a ping.
     pub(in crate::connector) const fn has_ping_history(&self) -> bool {
-        self.replies.has_replied || self.replies.has_history
+        self.has_replied || self.has_history
     }
 
     /// Takes [`Self::has_ping_history`] of the previous instance.
     pub(in crate::connector) const fn inherit(&mut self, has_ping_history: bool) {
-        self.replies.has_history = has_ping_history;
+        self.has_history = has_ping_history;
     }
 
     pub(in crate::connector) fn token(&self) -> Option<&str> {

@@ -11,7 +11,6 @@ use super::{
     BACKLOG_PAUSE, CommandSocket, ComponentReadState, ConnectorSession, InputMode,
     LAST_ACK_TIMEOUT, MAX_INBOUND, NOT_DELIVERED, Phase,
 };
-use crate::component::PingReply;
 use crate::connector::failure::COMPONENT_DROPPED;
 use crate::connector::failure::StreamFailure;
 use crate::timers::{KEEPALIVE, SESSION_STOP_TIMEOUT};
@@ -63,11 +62,13 @@ impl ConnectorSession {
             return;
         }
         let (mut is_begun, may_detach) = (self.is_within_stanza(), self.may_detach());
-        let (is_gone, ping_in) = (self.is_gone(), self.ping_matcher());
+        let is_gone = self.is_gone();
         self.input.set_max_size(self.capabilities.max_stanza_size);
         let outcome = self.input.read(bytes, |element| {
             let stanza = element.stanza;
-            self.replies.note_written(ping_in(element).is_some());
+            self.has_replied |= self
+                .ping_key
+                .is_some_and(|key| key.reply_in(element.buffer, stanza).is_some());
             match self.input_mode {
                 InputMode::Closed => {}
                 _ if std::mem::take(&mut is_begun) => self.outbound.push(element.bytes()),
@@ -99,12 +100,6 @@ impl ConnectorSession {
             _ if may_detach => self.detach(None, now),
             _ => self.close_input(now),
         }
-    }
-
-    /// Recognises the pings of the latest node, and their replies.
-    pub(super) fn ping_matcher(&self) -> impl Fn(&FramedElement<'_>) -> Option<PingReply> + use<> {
-        let key = self.ping_key;
-        move |element| key?.reply_in(element.buffer, element.stanza)
     }
 
     /// Ends the component's stream as the node would.

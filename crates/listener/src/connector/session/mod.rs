@@ -15,7 +15,6 @@ mod lease;
 mod link;
 mod node_events;
 mod repeats;
-mod replies;
 #[cfg(test)]
 mod tests;
 
@@ -33,7 +32,6 @@ use crate::xmpp::xml::Framer;
 use elements::ElementReader;
 use inbound::InboundBuffer;
 use link::{NodeLink, OutboundBuffer};
-use replies::PingReplies;
 
 pub(super) use elements::SM;
 pub(super) use lease::CommandLease;
@@ -158,7 +156,10 @@ pub(super) struct ConnectorSession {
     /// The capabilities of the latest node.
     capabilities: NodeCapabilities,
     ping_key: Option<PingKey>,
-    replies: PingReplies,
+    /// The component has replied to a ping, which its next node needs to know (contract B6).
+    has_replied: bool,
+    /// An earlier run of the connector's command has.
+    has_history: bool,
     /// Why the last connection ended, or why the last attempt failed.
     cause: String,
     offline_since: Option<Instant>,
@@ -197,7 +198,8 @@ impl ConnectorSession {
             rooms: String::new(),
             capabilities: NodeCapabilities::default(),
             ping_key: None,
-            replies: PingReplies::default(),
+            has_replied: false,
+            has_history: false,
             cause: "no response".to_owned(),
             offline_since: Some(now),
             close_by: None,

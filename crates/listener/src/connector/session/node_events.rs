@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::component_events::{MAX_ERRORS, ROUND_TRIP};
-use super::elements::ElementReader;
+use super::elements::{ElementReader, RS};
 use super::lease::NodeClock;
 use super::link::{Heartbeats, NodeLink};
 use super::{
@@ -93,9 +93,14 @@ impl ConnectorSession {
             };
             link.start_heartbeats(heartbeats, now);
         }
-        if link.is_resumable {
-            let report = self.replies.report(now);
-            link.unwritten.push(report.as_bytes());
+        if link.is_resumable && self.has_ping_history() {
+            let name = if self.has_replied {
+                "responsive"
+            } else {
+                "history"
+            };
+            link.unwritten
+                .push(format!("<{name} xmlns='{RS}'/>").as_bytes());
         }
         if let Some(command) = &self.command
             && command.is_handshake_stale
@@ -138,7 +143,6 @@ impl ConnectorSession {
     }
 
     pub(in crate::connector) fn node_input(&mut self, bytes: &[u8], now: Instant) {
-        let ping_in = self.ping_matcher();
         let Some((link, elements)) = &mut self.link else {
             return;
         };
@@ -150,11 +154,7 @@ impl ConnectorSession {
         let mut failure = None;
         let outcome = elements.read(bytes, |element| {
             if failure.is_none() {
-                let queued = self.inbound.len();
                 failure = link.receive(element, (&mut self.inbound, &mut self.outbound), now);
-                if self.inbound.len() > queued {
-                    self.replies.note_sent(ping_in(element).is_some(), now);
-                }
             }
         });
         link.note_input(bytes.len(), !elements.incomplete().is_empty(), now);

@@ -11,7 +11,6 @@ mod names;
 mod policy;
 #[cfg(test)]
 mod policy_tests;
-mod report;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,13 +28,13 @@ use crate::system;
 use crate::xmpp::xml::escape;
 use crate::xmpp::{Component, Domain, Stanza};
 use bounced::{ConnectorBounces, is_connector_bounce};
+pub(crate) use ids::PingKey;
+use ids::PingReply;
 pub(super) use ids::is_for_ping_sender;
-pub(crate) use ids::{PingKey, PingReply};
 use names::NameRecord;
 pub(super) use names::NameRecords;
 pub(super) use policy::PingPolicy;
 use policy::Surroundings;
-pub(super) use report::PingReport;
 
 /// The pings of one connection.
 pub(super) struct Pings {
@@ -188,12 +187,10 @@ impl Pings {
         }
     }
 
-    /// The instance has replied on an earlier connection, and has since been silent over its stanzas
-    /// for `stall`.
-    pub(super) fn note_responsive(&self, stall: Duration) {
+    /// The instance has replied on an earlier connection.
+    pub(super) fn note_responsive(&self) {
         self.note_own_reply(&mut self.lock());
         self.note_reply(None);
-        self.change(|state| state.policy.inherit_stall(stall));
     }
 
     /// An earlier run of the connector's command has replied.

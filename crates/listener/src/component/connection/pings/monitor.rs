@@ -225,7 +225,7 @@ mod tests {
         for (blocked_for, passes) in [(TICK.1, false), (LAST_REPLY_BLOCKED, true)] {
             let (around, name) = ((false, false), Arc::default());
             let pings = Pings::new(&component, &[], key, Duration::MAX, around, name, &outbox);
-            pings.note_responsive(Duration::ZERO);
+            pings.note_responsive();
             sleep(TICK.1).await;
             pings.lock().blocked_for = blocked_for;
             pings.check_once_more(true).await;

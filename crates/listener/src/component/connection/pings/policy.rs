@@ -59,8 +59,6 @@ pub(in crate::component) struct PingPolicy {
     sampled: u64,
     /// The part of the scheduler's silence since it last wrote a stanza.
     quiet: Duration,
-    /// Its [stall](Self::stall) on earlier connections, until it writes again.
-    earlier_stall: Duration,
     /// The stanzas that it has written since its last reply or its first ping.
     written: u64,
 }
@@ -79,7 +77,6 @@ impl PingPolicy {
             dense_at: None,
             sampled: 0,
             quiet: Duration::ZERO,
-            earlier_stall: Duration::ZERO,
             written: 0,
         }
     }
@@ -180,22 +177,13 @@ impl PingPolicy {
     pub(in crate::component) fn receive(&mut self, number: Option<u64>, now: Instant) {
         self.deferred_since = None;
         (self.quiet, self.written) = (Duration::ZERO, 0);
-        self.earlier_stall = Duration::ZERO;
         self.scheduler.receive(number, now, drop);
-    }
-
-    /// The instance had stalled for `time` when it resumed. It still gets a whole timeout, because
-    /// its connector may not have been reading. A ping lets it show that it works.
-    pub(super) const fn inherit_stall(&mut self, time: Duration) {
-        self.earlier_stall = time;
-        self.is_urgent |= !time.is_zero();
     }
 
     /// The instance has written `stanzas`, other than replies.
     pub(super) const fn note_written(&mut self, stanzas: u64) {
         if stanzas > 0 {
             (self.quiet, self.written) = (Duration::ZERO, self.written + stanzas);
-            self.earlier_stall = Duration::ZERO;
         }
     }
 
@@ -275,9 +263,8 @@ impl PingPolicy {
 
     /// How long an instance that used to reply has been quiet, if it has stanzas to handle.
     pub(super) fn stall(&self) -> Duration {
-        let has_work =
-            self.sampled > self.scheduler.confirmed.stanzas || !self.earlier_stall.is_zero();
-        (self.earlier_stall + self.quiet) * u32::from(self.has_replied() && has_work)
+        let has_work = self.sampled > self.scheduler.confirmed.stanzas;
+        self.quiet * u32::from(self.has_replied() && has_work)
     }
 
     pub(super) fn is_suspect(&self) -> bool {
