@@ -23,8 +23,6 @@ use crate::xmpp::CloseFrame;
 /// The time allowed for writing each [`CLOSE_CHUNK`] of the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_CHUNK: usize = 64 * 1024;
-/// How long a peer's TCP may delay an acknowledgement (RFC 9293 §3.8.6.3).
-const MAX_ACK_DELAY: Duration = Duration::from_millis(500);
 /// The maximum time for draining input.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum input to drain.
@@ -210,10 +208,6 @@ pub(crate) async fn close_stream<F: Future>(
             }
             _ => socket = None,
         }
-    }
-    if let Some(writing) = socket.as_ref().filter(|_| !is_stuck) {
-        let acknowledged = outstanding.wait_without_descriptor(writing);
-        let _bounces_the_rest = timeout(MAX_ACK_DELAY, acknowledged).await;
     }
     let closing = async {
         if policy.late == LateInput::Discard {

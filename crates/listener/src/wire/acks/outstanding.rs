@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::sampler::{PeerStatus, TcpSampler};
 use super::stanza_acks::StanzaAcks;
 use crate::outbox::{Delivery, Ledger};
-use crate::system::{DuplicateSocket, SocketOption, TcpInfo};
-use crate::wire::{WriteHalf, with_tcp};
+use crate::system::{DuplicateSocket, SocketOption};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -91,16 +90,6 @@ impl Outstanding {
         }
     }
 
-    /// Waits for TCP's acknowledgements on `writing`, if there is no descriptor for
-    /// [`Self::wait_for_tcp`] to use after the close. Cancel safe.
-    pub(crate) async fn wait_without_descriptor(&mut self, writing: &WriteHalf) {
-        while let Some(closing) = self.0.as_mut().filter(|it| it.socket().is_none())
-            && closing.apply(with_tcp(writing, |tcp| tcp.info()).ok())
-        {
-            sleep(INTERVAL).await;
-        }
-    }
-
     /// Returns the stanzas to bounce. If TCP has left any, the connection is reset as soon as both
     /// halves of the stream are dropped, so that the kernel does not send them later.
     #[must_use]
@@ -133,10 +122,7 @@ impl ClosingLedger {
     /// Takes a sample. True if stanzas remain and the peer's TCP can still acknowledge them.
     fn sample(&mut self) -> bool {
         self.count(Waker::noop());
-        self.apply(self.socket().and_then(|socket| socket.info().ok()))
-    }
-
-    fn apply(&mut self, info: Option<TcpInfo>) -> bool {
+        let info = self.socket().and_then(|socket| socket.info().ok());
         let (None, Some(tcp), Some(info)) = (&self.counted, &mut self.tcp, info) else {
             return false;
         };
