@@ -8,10 +8,8 @@ use super::error::{XmlError, XmlErrorKind};
 pub(crate) struct Skipper {
     /// The name hash of each open element, up to [`MAX_TRACKED_DEPTH`].
     open: Vec<u32>,
-    /// The number of open elements beyond that depth. `fingerprint` is a reversible hash of their
-    /// names, which returns to zero once they are all closed correctly.
+    /// The number of open elements beyond that depth, whose names are not compared.
     deeper: u64,
-    fingerprint: u64,
     state: State,
 }
 
@@ -49,9 +47,6 @@ enum TagPart {
 const CDATA: &[u8] = b"![CDATA[";
 /// The depth up to which names are stored individually. No legitimate stanza is this deep.
 const MAX_TRACKED_DEPTH: usize = 10_000;
-/// Any odd number has an inverse modulo 2⁶⁴.
-const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
-const INVERSE: u64 = inverse(FACTOR);
 
 // === impl Skipper ===
 
@@ -118,10 +113,6 @@ impl Skipper {
         self.state = State::Text;
         if !is_empty && self.open.len() == MAX_TRACKED_DEPTH {
             self.deeper += 1;
-            self.fingerprint = self
-                .fingerprint
-                .wrapping_mul(FACTOR)
-                .wrapping_add(u64::from(name));
         } else if !is_empty {
             self.open.push(name);
         }
@@ -132,14 +123,7 @@ impl Skipper {
         self.state = State::Text;
         if self.deeper > 0 {
             self.deeper -= 1;
-            self.fingerprint = self
-                .fingerprint
-                .wrapping_sub(u64::from(name))
-                .wrapping_mul(INVERSE);
-            return match self.deeper == 0 && self.fingerprint != 0 {
-                true => Err(malformed()),
-                false => Ok(false),
-            };
+            return Ok(false);
         }
         match self.open.pop() == Some(name) {
             true => Ok(self.open.is_empty()),
@@ -163,16 +147,6 @@ fn start_tag(name: u32, part: TagPart, byte: u8) -> Result<Option<State>, XmlErr
         (TagPart::Space, _) => (name, part),
     };
     Ok(Some(State::StartTag { name, part }))
-}
-
-/// Newton's method: each step doubles the number of correct bits.
-const fn inverse(odd: u64) -> u64 {
-    let (mut inverse, mut step) = (odd, 0);
-    while step < 6 {
-        inverse = inverse.wrapping_mul(2_u64.wrapping_sub(odd.wrapping_mul(inverse)));
-        step += 1;
-    }
-    inverse
 }
 
 /// FNV-1a, which only has to detect accidental mismatches.
