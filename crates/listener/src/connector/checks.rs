@@ -20,8 +20,6 @@ use crate::xmpp::{Domain, XmppStreamId};
 
 /// The pause while no node is usable, or after the connector's report has changed.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// A server that knows no checks may log each as a refused stream.
-const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
@@ -38,7 +36,6 @@ struct NodeCheck {
     /// As [`ConfiguredNode::describe`] names it.
     node: String,
     verdict: Verdict,
-    at: Instant,
 }
 
 pub(super) struct Checker {
@@ -104,16 +101,8 @@ impl Checker {
             Err(cause) => return vec![self.noted(node, None, Verdict::Unavailable(cause))],
         };
         let checks = addresses.into_iter().map(|address| async move {
-            let recent = self.last_of(&node.describe(Some(address))).filter(|it| {
-                it.verdict == Verdict::NotSwitchyard && it.at.elapsed() < UNSUPPORTED_INTERVAL
-            });
-            match recent {
-                Some(recent) => recent.clone(),
-                None => {
-                    let verdict = self.check((node, address), files, report).await;
-                    self.noted(node, Some(address), verdict)
-                }
-            }
+            let verdict = self.check((node, address), files, report).await;
+            self.noted(node, Some(address), verdict)
         });
         join_all(checks).await
     }
@@ -170,10 +159,6 @@ impl Checker {
         })
     }
 
-    fn last_of(&self, node: &str) -> Option<&NodeCheck> {
-        self.last.iter().find(|it| it.node == node)
-    }
-
     /// Logs `verdict` if it is new.
     fn noted(
         &self,
@@ -182,7 +167,8 @@ impl Checker {
         verdict: Verdict,
     ) -> NodeCheck {
         let node = configured.describe(address);
-        let before = self.last_of(&node).map(|it| &it.verdict);
+        let before = self.last.iter().find(|it| it.node == node);
+        let before = before.map(|it| &it.verdict);
         match (&verdict, verdict.fault()) {
             _ if before == Some(&verdict) => {}
             (Verdict::Unavailable(cause), _) => drop(configured.report(address, cause)),
@@ -198,8 +184,7 @@ impl Checker {
             ),
             _ => {}
         }
-        let at = Instant::now();
-        NodeCheck { node, verdict, at }
+        NodeCheck { node, verdict }
     }
 }
 
@@ -228,7 +213,7 @@ fn summary(checks: &[NodeCheck]) -> CheckResults {
     });
     // If as many nodes accept the connector as refuse it, the fault is theirs (contract C8).
     let is_accepted = votes.sum::<i32>() >= 0;
-    for NodeCheck { node, verdict, .. } in checks {
+    for NodeCheck { node, verdict } in checks {
         let problem = match verdict {
             Verdict::Usable(files) => {
                 refused.extend(files);
