@@ -306,7 +306,6 @@ impl NodeDialer {
         has_command: bool,
         now: Instant,
     ) {
-        attempt.search.finish();
         let (domain, node) = (&self.domain, attempt.node.describe(Some(attempt.address)));
         match self.last_node {
             None if has_command => tracing::info!(

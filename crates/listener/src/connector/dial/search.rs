@@ -164,16 +164,6 @@ impl NodeSearch {
         error.reported(&opened.node, Some(address))
     }
 
-    /// Ends the search, and logs the nodes that have not responded.
-    pub(in crate::connector) fn finish(mut self) {
-        while let Some(Ok((step, _))) = self.tasks.try_join_next() {
-            self.running.retain(|it| *it != step);
-        }
-        for (index, address) in self.running {
-            AttemptError::TimedOut.reported(&self.nodes[index], address);
-        }
-    }
-
     fn start_step(&mut self) {
         if self.queue.is_empty() {
             self.queue = (0..self.nodes.len()).map(|index| (index, None)).collect();
