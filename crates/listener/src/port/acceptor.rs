@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::metrics::ListenerMetrics;
@@ -25,12 +25,11 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The accept loop. It ignores `max_connections`, which [`ListenerState::wait_for_admission`]
 /// enforces later.
 pub(crate) struct Acceptor {
-    pub(crate) socket: TcpListener,
-    pub(crate) config: Arc<LiveConfig>,
-    pub(crate) unauthenticated: Arc<ConnectionLimiter>,
-    pub(crate) slots: Arc<SlotPool>,
-    pub(crate) metrics: Arc<ListenerMetrics>,
-    pub(crate) stop: StopSignal,
+    pub(super) socket: TcpListener,
+    pub(super) unauthenticated: Arc<ConnectionLimiter>,
+    pub(crate) port: Arc<ListenerState>,
+    /// Reports that the address is free.
+    pub(super) unbound: DropGuard,
 }
 
 /// An accepted connection, with its permit as an unauthenticated client.
@@ -43,21 +42,41 @@ pub(crate) struct AcceptedSocket {
 // === impl Acceptor ===
 
 impl Acceptor {
-    /// Spawns `serve` on `connections` for each connection, until the listener stops.
-    pub(crate) async fn run<S>(self, connections: &TaskTracker, serve: impl Fn(AcceptedSocket) -> S)
+    /// Runs `serve` for each connection. Returns when the listener has stopped and all connections
+    /// have ended.
+    pub(crate) async fn run<S>(self, serve: impl Fn(AcceptedSocket) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
     {
-        let mut changes = self.config.subscribe();
-        let count_error = || ListenerMetrics::add(&self.metrics.accept_errors, 1);
+        let (port, connections) = (Arc::clone(&self.port), TaskTracker::new());
+        let ended = async {
+            self.accept(&connections, serve).await;
+            port.stop.token.cancel();
+            connections.close();
+            connections.wait().await;
+        };
+        tokio::select! {
+            () = ended => port.log.finish(),
+            never = port.log.summarise() => match never {},
+        }
+    }
+
+    /// Spawns `serve` on `connections` for each connection, until the listener stops.
+    async fn accept<S>(self, connections: &TaskTracker, serve: impl Fn(AcceptedSocket) -> S)
+    where
+        S: Future<Output = ()> + Send + 'static,
+    {
+        let port = &self.port;
+        let mut changes = port.config.subscribe();
+        let count_error = || ListenerMetrics::add(&port.metrics.accept_errors, 1);
         loop {
             let (socket, mut peer) = tokio::select! {
                 biased;
-                () = self.stop.token.cancelled() => break,
-                () = self.stop.removed.cancelled() => break,
+                () = port.stop.token.cancelled() => break,
+                () = port.stop.removed.cancelled() => break,
                 _ = changes.changed() => {
-                    sockets::set_backlog(&self.socket, self.config.current().backlog);
-                    self.slots.notify_limit_changed();
+                    sockets::set_backlog(&self.socket, port.config.current().backlog);
+                    port.slots.notify_limit_changed();
                     continue;
                 }
                 accepted = accept_on(&self.socket, count_error) => accepted,
@@ -71,6 +90,8 @@ impl Acceptor {
                 permit,
             }));
         }
+        drop(self.socket);
+        drop(self.unbound);
     }
 }
 

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
+use tokio_util::sync::CancellationToken;
 
-use super::acceptor::{AcceptedSocket, Acceptor, ListenerState, StopSignal};
+use super::acceptor::{Acceptor, ListenerState, StopSignal};
 use super::metrics::ListenerMetrics;
 use super::peer_log::PeerLog;
 use super::slots::SlotPool;
@@ -140,7 +139,7 @@ impl Listener {
     }
 
     /// Builds the shared state and the accept loop, which stop when `shutdown` is cancelled.
-    pub(crate) fn open(self, shutdown: &CancellationToken) -> OpenListener {
+    pub(crate) fn open(self, shutdown: &CancellationToken) -> Acceptor {
         let ListenerHandle {
             local_addr,
             config,
@@ -167,51 +166,11 @@ impl Listener {
                 removed,
             },
         });
-        OpenListener {
-            acceptor: Acceptor {
-                socket: self.socket,
-                config: Arc::clone(&port.config),
-                unauthenticated: self.unauthenticated,
-                slots: Arc::clone(&port.slots),
-                metrics: Arc::clone(&port.metrics),
-                stop: port.stop.clone(),
-            },
+        Acceptor {
+            socket: self.socket,
+            unauthenticated: self.unauthenticated,
             port,
             unbound: unbound.drop_guard(),
-        }
-    }
-}
-
-/// A listener that is ready to run its accept loop.
-pub(crate) struct OpenListener {
-    acceptor: Acceptor,
-    pub(crate) port: Arc<ListenerState>,
-    unbound: DropGuard,
-}
-
-impl OpenListener {
-    /// Runs `serve` for each connection. Returns when the listener has stopped and all connections
-    /// have ended.
-    pub(crate) async fn run<S>(self, serve: impl Fn(AcceptedSocket) -> S)
-    where
-        S: Future<Output = ()> + Send + 'static,
-    {
-        let connections = TaskTracker::new();
-        let Self {
-            acceptor,
-            port,
-            unbound,
-        } = self;
-        let ended = async {
-            acceptor.run(&connections, serve).await;
-            drop(unbound);
-            port.stop.token.cancel();
-            connections.close();
-            connections.wait().await;
-        };
-        tokio::select! {
-            () = ended => port.log.finish(),
-            never = port.log.summarise() => match never {},
         }
     }
 }
