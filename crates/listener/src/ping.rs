@@ -1,20 +1,16 @@
 //! In-band pings, for components (contract B6) and for the servers of uplinks (contract U7).
 //!
 //! A peer handles its stream in order, so a reply shows that it is alive and has handled all
-//! stanzas before that ping. Owns the queue of outstanding pings and the writer's timer; each user
-//! adds a policy with its intervals and timeouts. Calls `outbox` and `wire`. Start at
+//! stanzas before that ping. Owns the queue of outstanding pings; each user adds a policy with its
+//! intervals and timeouts, and is a [`PingSource`] for its writer. Calls `wire`. Start at
 //! [`PingScheduler`].
 
 use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
 
-use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Unconfirmed};
-use crate::wire::Prober;
+pub(crate) use crate::wire::PingSource;
 
 /// The time between pings for a peer that ignores them.
 pub(crate) const RARE_INTERVAL: Duration = Duration::from_secs(30);
@@ -131,56 +127,5 @@ impl<const TRIES: usize, const MAX_PENDING: usize> PingScheduler<TRIES, MAX_PEND
 
     pub(crate) fn is_overdue(&self, grace: Duration, now: Instant) -> bool {
         self.awaited().is_some_and(|it| now - it.at >= grace)
-    }
-}
-
-/// The side of a connection's pings that its writer calls. [`Prober`] describes the methods.
-pub(crate) trait PingSource: Send + Sync + Sized + 'static {
-    fn unconfirmed(&self) -> Arc<Unconfirmed>;
-
-    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool;
-
-    fn queue(&self, delivery: Delivery, _lengths: &[u32], ledger: &mut Ledger) {
-        ledger.push(delivery);
-    }
-
-    /// Queues a ping if one is due. Otherwise returns when one will be, if that is known.
-    fn ping(&self, ledger: &mut Ledger, now: Instant) -> Option<Instant>;
-
-    fn prober(self: &Arc<Self>) -> Box<dyn Prober> {
-        let timer = Box::pin(sleep_until(Instant::now()));
-        Box::new(PingWriter(Arc::clone(self), timer))
-    }
-}
-
-/// Wakes the writer when a ping is due.
-struct PingWriter<S>(Arc<S>, Pin<Box<Sleep>>);
-
-impl<S: PingSource> Prober for PingWriter<S> {
-    fn unconfirmed(&self) -> Arc<Unconfirmed> {
-        self.0.unconfirmed()
-    }
-
-    fn is_paused(&self, outbox: &Outbox, waker: &Waker) -> bool {
-        self.0.is_paused(outbox, waker)
-    }
-
-    fn queue(&mut self, delivery: Delivery, lengths: &[u32], ledger: &mut Ledger) {
-        self.0.queue(delivery, lengths, ledger);
-    }
-
-    fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) {
-        let Self(source, timer) = self;
-        // With unwritten output, the writer calls again after it has written that.
-        if let Some(at) = source.ping(ledger, Instant::now())
-            && ledger.is_written()
-        {
-            if timer.deadline() != at {
-                timer.as_mut().reset(at);
-            }
-            if timer.as_mut().poll(cx).is_ready() {
-                cx.waker().wake_by_ref();
-            }
-        }
     }
 }

@@ -20,7 +20,7 @@ mod when_woken;
 mod writer;
 
 pub(crate) use acks::{
-    AckPolicy, AckTracker, Prober, Responder, SM, StanzaAcks, ack_element, request_element,
+    AckPolicy, AckTracker, PingSource, Responder, SM, StanzaAcks, ack_element, request_element,
 };
 pub(crate) use closing::{
     ClosePolicy, ClosingReader, FINAL_COUNT_TIMEOUT, LateInput, close_stream, read_during,

@@ -224,7 +224,7 @@ impl Writer {
         let is_paused = acks
             .prober
             .as_ref()
-            .is_some_and(|it| it.is_paused(outbox, cx.waker()));
+            .is_some_and(|it| it.source.is_paused(outbox, cx.waker()));
         if acks.needs_input() {
             outbox.note_awaited(ledger.awaited_size());
         }
@@ -234,9 +234,9 @@ impl Writer {
                 Poll::Pending
             }
             Some(limit) => limit.poll_take(cx, outbox, ledger),
-            None => match &mut acks.prober {
+            None => match &acks.prober {
                 Some(prober) => {
-                    outbox.poll_take_into(cx.waker(), &mut Probed(&mut **prober, ledger))
+                    outbox.poll_take_into(cx.waker(), &mut Probed(&*prober.source, ledger))
                 }
                 None => outbox.poll_take_into(cx.waker(), ledger),
             },

@@ -14,7 +14,7 @@ mod tests;
 mod tracker;
 
 pub(crate) use outstanding::Outstanding;
-pub(crate) use prober::{Probed, Prober};
+pub(crate) use prober::{PingSource, Probed};
 pub(crate) use responder::Responder;
 pub(crate) use schedule::AckPolicy;
 pub(crate) use stanza_acks::{SM, StanzaAcks, ack_element, request_element};

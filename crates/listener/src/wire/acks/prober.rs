@@ -1,13 +1,16 @@
 //! Acknowledgements by probes, which show that the peer has handled stanzas. They follow those of
 //! TCP or XEP-0198.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use tokio::time::{Instant, Sleep, sleep_until};
+
 use crate::outbox::{Delivery, DeliverySink, Ledger, Outbox, Unconfirmed};
 
-/// Adds probes to a writer's output.
-pub(crate) trait Prober: Send + Sync {
+/// The side of a connection's pings or probes that its writer calls.
+pub(crate) trait PingSource: Send + Sync + 'static {
     /// Where stanzas wait for a probe once TCP has acknowledged them.
     fn unconfirmed(&self) -> Arc<Unconfirmed>;
 
@@ -16,16 +19,49 @@ pub(crate) trait Prober: Send + Sync {
 
     /// Queues `delivery`, and may put probes between its stanzas. `lengths` are theirs, or empty if
     /// they are not known.
-    fn queue(&mut self, delivery: Delivery, _lengths: &[u32], ledger: &mut Ledger) {
+    fn queue(&self, delivery: Delivery, _lengths: &[u32], ledger: &mut Ledger) {
         ledger.push(delivery);
     }
 
+    /// Queues a probe if one is due. Otherwise returns when one will be, if that is known.
+    fn ping(&self, ledger: &mut Ledger, now: Instant) -> Option<Instant>;
+
+    fn prober(self: &Arc<Self>) -> Prober
+    where
+        Self: Sized,
+    {
+        Prober {
+            source: Arc::<Self>::clone(self),
+            timer: Box::pin(sleep_until(Instant::now())),
+        }
+    }
+}
+
+/// Adds probes to a writer's output, and wakes the writer when one is due.
+pub(crate) struct Prober {
+    pub(crate) source: Arc<dyn PingSource>,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Prober {
     /// Queues a probe if one is due. No part of the queue in `ledger` may be written yet.
-    fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger);
+    pub(crate) fn poll_probe(&mut self, cx: &mut Context<'_>, ledger: &mut Ledger) {
+        // With unwritten output, the writer calls again after it has written that.
+        if let Some(at) = self.source.ping(ledger, Instant::now())
+            && ledger.is_written()
+        {
+            if self.timer.deadline() != at {
+                self.timer.as_mut().reset(at);
+            }
+            if self.timer.as_mut().poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+        }
+    }
 }
 
 /// Passes deliveries to a ledger through a prober.
-pub(crate) struct Probed<'a>(pub(crate) &'a mut dyn Prober, pub(crate) &'a mut Ledger);
+pub(crate) struct Probed<'a>(pub(crate) &'a dyn PingSource, pub(crate) &'a mut Ledger);
 
 impl DeliverySink for Probed<'_> {
     fn has_room(&self) -> bool {

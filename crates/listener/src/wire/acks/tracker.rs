@@ -35,7 +35,7 @@ pub(crate) struct AckTracker {
     active: Option<Box<ActiveSampling>>,
     /// While this is set, TCP acknowledges nothing.
     counted: Option<Box<CountedAcks>>,
-    pub(crate) prober: Option<Box<dyn Prober>>,
+    pub(crate) prober: Option<Prober>,
     pub(crate) responder: Option<Responder>,
     is_replaceable: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -116,7 +116,7 @@ impl AckTracker {
     /// An empty ledger that suits the sources of acknowledgements.
     pub(crate) fn ledger(&self, outbox: &Outbox) -> Ledger {
         let mut ledger = Ledger::new(Arc::clone(outbox.account()));
-        ledger.confirm_by(self.prober.as_ref().map(|it| it.unconfirmed()));
+        ledger.confirm_by(self.prober.as_ref().map(|it| it.source.unconfirmed()));
         if self.prober.is_some() && self.counted.is_some() {
             ledger.count_pings();
         }
