@@ -155,7 +155,12 @@ impl Connector {
 
     /// Like [`Self::serve`], and also registers `domain` and runs `program` while that instance
     /// takes traffic. Cancelling `stop` drains the instance and stops the program.
-    pub async fn supervise(self, domain: Domain, program: impl Program, stop: CancellationToken) {
+    pub async fn supervise(
+        self,
+        domain: Domain,
+        program: Box<dyn Program>,
+        stop: CancellationToken,
+    ) {
         let (shared, (sender, candidates)) = (Arc::clone(&self.shared), mpsc::channel(1));
         shared.command.get_or_init(|| (domain.clone(), sender));
         let dial_context = Arc::clone(&shared.dial_context);

@@ -49,33 +49,3 @@ pub enum ProgramEvent {
     /// None of its processes is left.
     Gone,
 }
-
-impl Program for Box<dyn Program> {
-    fn start(&mut self) -> io::Result<u32> {
-        (**self).start()
-    }
-
-    fn check(&self) -> Result<(), String> {
-        (**self).check()
-    }
-
-    fn terminate(&mut self) {
-        (**self).terminate();
-    }
-
-    fn kill(&mut self) {
-        (**self).kill();
-    }
-
-    fn check_signals(&self) -> io::Result<()> {
-        (**self).check_signals()
-    }
-
-    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<ProgramEvent> {
-        (**self).poll_event(cx)
-    }
-
-    fn guard(&mut self, token: Option<&str>, kill_at: Option<Instant>) {
-        (**self).guard(token, kill_at);
-    }
-}

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fitness::Fitness;
-use super::machine::{InstanceEnding, StopReason, Supervisor, SupervisorAction};
+use super::machine::{StopReason, Supervisor, SupervisorAction};
 use super::role::RoleClient;
 use crate::command_exit::describe_exit;
 use crate::connector::dial::{ConfiguredNode, DialContext};
@@ -39,9 +39,9 @@ const COMMAND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An authenticated connection for the command's domain.
 pub(in crate::connector) type CommandConnection = (Transport, Login);
 
-pub(in crate::connector) struct SupervisorDriver<P> {
+pub(in crate::connector) struct SupervisorDriver {
     supervisor: Supervisor,
-    program: P,
+    program: Box<dyn Program>,
     domain: Domain,
     dial_context: Arc<DialContext>,
     files: Arc<PasswordFiles>,
@@ -72,9 +72,9 @@ pub(in crate::connector) struct SupervisorDriver<P> {
     check_ticks: Interval,
 }
 
-impl<P: Program> SupervisorDriver<P> {
+impl SupervisorDriver {
     pub(in crate::connector) fn new(
-        (domain, program): (Domain, P),
+        (domain, program): (Domain, Box<dyn Program>),
         dial_context: Arc<DialContext>,
         files: Arc<PasswordFiles>,
         candidates: Receiver<CommandConnection>,
@@ -205,7 +205,7 @@ impl<P: Program> SupervisorDriver<P> {
         if let Some(relay) = self.relay.take() {
             self.has_ping_history = relay.session.has_ping_history();
             let failure = relay.session.failure();
-            let ending = InstanceEnding::of(failure);
+            let is_planned = failure.is_some_and(StreamFailure::is_planned);
             let is_expected = self.is_stopping || self.is_shutting_down;
             self.log_end(
                 failure.filter(|_| !is_expected),
@@ -213,7 +213,7 @@ impl<P: Program> SupervisorDriver<P> {
             );
             let failure = failure.filter(|_| !is_expected);
             self.fitness.instance_ended(failure, self.token.is_some());
-            self.supervisor.instance_ended(ending, now);
+            self.supervisor.instance_ended(is_planned, now);
             (self.is_stopping, self.last_node) = (true, relay.last_node());
             self.discarding = Some(AbortOnDropHandle::new(tokio::spawn(relay.discard_input())));
         }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::connector::failure::StreamFailure;
 use crate::connector::session::CommandLease;
 use crate::timers::{
     DRAIN_LIMIT, DRAIN_SLACK, KILL_MARGIN, KILL_RETRY, MIN_COMMAND_LEASE, PLANNED_GRACE,
@@ -51,23 +50,6 @@ pub(super) enum StopReason {
     LeaseEnds,
     CannotStart,
     Shutdown,
-}
-
-/// How an instance has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum InstanceEnding {
-    /// It was drained, or an operator disconnected it.
-    Planned,
-    Other,
-}
-
-impl InstanceEnding {
-    pub(super) fn of(failure: Option<&StreamFailure>) -> Self {
-        match failure {
-            Some(failure) if failure.is_planned() => Self::Planned,
-            _ => Self::Other,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,9 +149,10 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn instance_ended(&mut self, ending: InstanceEnding, now: Instant) {
+    /// The end `is_planned` after a drain, or if an operator has disconnected the instance.
+    pub(super) fn instance_ended(&mut self, is_planned: bool, now: Instant) {
         if self.is_open() {
-            self.end_round(ending == InstanceEnding::Planned, now);
+            self.end_round(is_planned, now);
             if self.round.process == ProcessPhase::NotStarted {
                 (self.round.pause, self.backoff) = (REFUSAL_PAUSE, MIN_BACKOFF);
             }

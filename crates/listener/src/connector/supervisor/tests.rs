@@ -55,7 +55,7 @@ async fn contract_c7_a_suspend_past_the_lease_kills_the_command() {
     let (sender, mut calls) = unbounded_channel();
     let supervising = Connector::bind(config).unwrap().supervise(
         Domain::prepare("a.test").unwrap(),
-        Recorder(sender),
+        Box::new(Recorder(sender)),
         CancellationToken::new(),
     );
     let checking = async {
