@@ -54,7 +54,9 @@ struct PermitEntry<S: LimiterKey> {
 pub trait LimiterKey: Ord + Clone + fmt::Display + Send + Sync + 'static {
     /// The coarser group that this key belongs to. Sites are compared before their sources.
     #[must_use]
-    fn site(&self) -> Self;
+    fn site(&self) -> Self {
+        self.clone()
+    }
 }
 
 impl LimiterKey for SourceNetwork {

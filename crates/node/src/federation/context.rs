@@ -2,15 +2,14 @@
 //!
 //! The secrets behind this cluster's dialback keys.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use switchyard_listener::{
-    Claim, ConnectionLimiter, DialbackSecret, Domain, LimiterKey, ListenerMetrics, LogLimit,
-    Outbox, OutboxAccount, OutboxLimits,
+    Claim, ConnectionLimiter, DialbackSecret, Domain, ListenerMetrics, LogLimit, Outbox,
+    OutboxAccount, OutboxLimits,
 };
 use switchyard_registry::Registry;
 use tokio_util::sync::CancellationToken;
@@ -37,8 +36,8 @@ pub(super) struct FederationContext {
     pub(super) streams: ShardedMap<DomainPair, PairState>,
     /// Limiters for connection attempts and for established streams. At a limit, the local domain
     /// with the most connections loses its oldest (contract F9).
-    pub(super) dialing: Arc<ConnectionLimiter<LocalDomainKey>>,
-    pub(super) established: Arc<ConnectionLimiter<LocalDomainKey>>,
+    pub(super) dialing: Arc<ConnectionLimiter<Domain>>,
+    pub(super) established: Arc<ConnectionLimiter<Domain>>,
     /// The memory budget for the streams' outboxes.
     outboxes: Arc<OutboxAccount>,
     pub(super) metrics: Arc<ListenerMetrics>,
@@ -49,22 +48,6 @@ pub(super) struct FederationContext {
     pub(super) stop: CancellationToken,
     /// The generation that new streams join.
     generation: Mutex<StreamGeneration>,
-}
-
-/// The local domain that an outgoing connection is charged to.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LocalDomainKey(pub(super) Domain);
-
-impl fmt::Display for LocalDomainKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl LimiterKey for LocalDomainKey {
-    fn site(&self) -> Self {
-        self.clone()
-    }
 }
 
 impl FederationContext {

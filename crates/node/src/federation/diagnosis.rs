@@ -11,7 +11,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout};
 
 use super::context::{CONNECT_TIMEOUT, FederationContext};
-use super::dialer::{ConnectedSocket, ServerDialer, WRITE_TIMEOUT};
+use super::dialer::{ServerDialer, WRITE_TIMEOUT};
 use super::dns::{self, ServerTarget};
 use super::failure::{S2sFailure, S2sFailureKind, connect_timed_out};
 use super::settings::FederationSettings;
@@ -187,7 +187,7 @@ impl S2sDiagnosis {
             S2sFailure::new(failure.kind, detail)
         };
         let connected = dialer.connect_target(target).await;
-        let ConnectedSocket { socket, mode } = connected.map_err(|failure| {
+        let (socket, mode) = connected.map_err(|failure| {
             let step = match failure.kind {
                 S2sFailureKind::Unknown | S2sFailureKind::Dns => "DNS",
                 _ => "connection",

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use switchyard_listener::system::{StaggeredAttempts, TcpStream};
 use switchyard_listener::tls::{CertificatePolicy, TlsMode, server_name};
 use switchyard_listener::{
-    Claim, Dial, DialbackSecret, Domain, Established, Verdict, verify_dialback_on,
+    Claim, Dial, DialError, DialbackSecret, Domain, Established, Verdict, verify_dialback_on,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -41,55 +41,40 @@ pub(super) struct ServerDialer<'a> {
     pub(super) deadline: Instant,
 }
 
-/// A TCP connection to a server, and the TLS mode to use on it.
-pub(super) struct ConnectedSocket {
-    pub(super) socket: TcpStream,
-    pub(super) mode: TlsMode,
-}
-
-/// Whether a connection is for sending stanzas or for verifying a dialback key.
-enum DialPurpose<'a> {
-    Send(&'a DialbackSecret),
-    Verify(&'a Claim),
-}
-
-/// The result for each [`DialPurpose`].
-enum DialOutcome {
-    Open(Box<Established>),
-    Verified(Verdict),
-}
-
 impl ServerDialer<'_> {
     /// Opens an authenticated stream for stanzas.
     pub(super) async fn open(&self, secret: &DialbackSecret) -> Result<Established, S2sFailure> {
-        match self.run(&DialPurpose::Send(secret)).await? {
-            DialOutcome::Open(established) => Ok(*established),
-            DialOutcome::Verified(_) => Err(S2sFailure::new(
-                S2sFailureKind::Refused,
-                "the server sent an unexpected reply",
-            )),
-        }
+        let open = |socket, dial: Dial| async move {
+            dial.open_on(socket, secret.clone(), self.deadline).await
+        };
+        self.run(&self.settings.tls.wanted, open).await
     }
 
     /// Asks the authoritative server whether the key of `claim` is valid. As dialback specifies,
     /// the server that DNS names is trusted.
     pub(super) async fn verify(&self, claim: &Claim) -> Result<Verdict, S2sFailure> {
-        match self.run(&DialPurpose::Verify(claim)).await? {
-            DialOutcome::Verified(verdict) => Ok(verdict),
-            DialOutcome::Open(_) => Err(S2sFailure::new(
-                S2sFailureKind::Refused,
-                "the server sent an unexpected reply",
-            )),
-        }
+        let verify = |socket, dial: Dial| async move {
+            verify_dialback_on(socket, &dial, claim.clone()).await
+        };
+        self.run(&CertificatePolicy::Any, verify).await
     }
 
-    /// Tries each target in turn until one succeeds.
-    async fn run(&self, purpose: &DialPurpose<'_>) -> Result<DialOutcome, S2sFailure> {
+    /// Runs `negotiate` with each target in turn, until it succeeds.
+    async fn run<T, F: Future<Output = Result<T, DialError>>>(
+        &self,
+        wanted: &CertificatePolicy,
+        negotiate: impl Fn(TcpStream, Dial) -> F,
+    ) -> Result<T, S2sFailure> {
         let mut last = None;
         let found = self.targets().await?;
         let mut targets = self.candidates(&found);
         while let Some(target) = targets.next().await {
-            let failure = match self.try_target(&target, purpose).await {
+            let attempt = async {
+                let (socket, mode) = self.connect_target(&target).await?;
+                let dial = self.dial_options(mode, wanted)?;
+                negotiate(socket, dial).await.map_err(S2sFailure::from)
+            };
+            let failure = match attempt.await {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
@@ -97,30 +82,6 @@ impl ServerDialer<'_> {
             last = Some(S2sFailure::new(failure.kind, detail));
         }
         Err(last.unwrap_or_else(dns::not_offered))
-    }
-
-    async fn try_target(
-        &self,
-        target: &ServerTarget,
-        purpose: &DialPurpose<'_>,
-    ) -> Result<DialOutcome, S2sFailure> {
-        let ConnectedSocket { socket, mode } = self.connect_target(target).await?;
-        Ok(match purpose {
-            DialPurpose::Send(secret) => {
-                let options = self.dial_options(mode, &self.settings.tls.wanted)?;
-                DialOutcome::Open(Box::new(
-                    options
-                        .open_on(socket, DialbackSecret::clone(secret), self.deadline)
-                        .await?,
-                ))
-            }
-            DialPurpose::Verify(claim) => {
-                let options = self.dial_options(mode, &CertificatePolicy::Any)?;
-                DialOutcome::Verified(
-                    verify_dialback_on(socket, &options, Claim::clone(claim)).await?,
-                )
-            }
-        })
     }
 
     /// The targets to try, in order: the configured address, or else those from DNS.
@@ -158,11 +119,11 @@ impl ServerDialer<'_> {
             .boxed()
     }
 
-    /// Connects to the first address of `target` that responds.
+    /// Connects to the first address of `target` that responds, and says which TLS mode to use.
     pub(super) async fn connect_target(
         &self,
         target: &ServerTarget,
-    ) -> Result<ConnectedSocket, S2sFailure> {
+    ) -> Result<(TcpStream, TlsMode), S2sFailure> {
         let socket = self.connect(target).await?;
         let mode = match (target.is_direct, self.settings.mode) {
             (true, _) => TlsMode::Tls,
@@ -170,7 +131,7 @@ impl ServerDialer<'_> {
             (false, TlsMode::Tls) => TlsMode::StartTlsRequired,
             (false, mode) => mode,
         };
-        Ok(ConnectedSocket { socket, mode })
+        Ok((socket, mode))
     }
 
     /// Tries addresses as their DNS answers arrive, so that an unanswered query for one IP version

@@ -9,7 +9,7 @@ use dashmap::mapref::entry::Entry;
 use switchyard_listener::{CloseReason, Delivery, Outbox, Stanza, StreamEnd, StreamTimings, jid};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::context::{CONNECT_TIMEOUT, FederationContext, LocalDomainKey};
+use super::context::{CONNECT_TIMEOUT, FederationContext};
 use super::dialer::{ServerDialer, WRITE_TIMEOUT};
 use super::failure::{S2sFailure, S2sFailureKind, busy, connect_timed_out, shutting_down};
 use super::outgoing::{DomainPair, PairState, RemoteStream};
@@ -111,7 +111,7 @@ impl<A: BounceSink> OutgoingStreamDriver<A> {
             Some(own),
             &stream.outbox,
         );
-        let permit = context.dialing.admit(LocalDomainKey(own.clone())).await;
+        let permit = context.dialing.admit(own.clone()).await;
         let dialer = ServerDialer {
             resolver: &context.resolver,
             settings: &settings,

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::dialback::{Claim, DialbackSecret, Verdict};
 use super::protocol::END;
+use crate::guard::LimiterKey;
 use crate::port::sockets;
 use crate::system::TcpStream;
 use crate::tls::TlsMode;
@@ -25,6 +26,9 @@ pub use stream::{OutgoingAction, OutgoingNegotiation, ServerFeatures, StreamPurp
 
 /// The longest element that a server may send, in bytes.
 const MAX_ELEMENT_SIZE: u32 = 64 * 1024;
+
+/// Outgoing connections are charged to their local domain (contract F9).
+impl LimiterKey for Domain {}
 
 /// The parameters of a connection to a remote server.
 #[derive(Debug, Clone)]
