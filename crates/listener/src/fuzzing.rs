@@ -3,11 +3,9 @@
 //! This is not public API and may change in any release.
 
 use std::net::SocketAddr;
-use std::task::Waker;
 
 pub use crate::component::ComponentStream;
 pub use crate::connector::ConnectorDriver;
-use crate::outbox::{Delivery, Ledger, Outbox};
 use crate::port::proxy_protocol;
 pub use crate::server::{
     IncomingAction, IncomingNegotiation, OutgoingAction, OutgoingNegotiation, ServerFeatures,
@@ -34,12 +32,4 @@ pub fn proxy_header(bytes: &[u8]) -> Result<Option<(usize, Option<SocketAddr>)>,
 #[must_use]
 pub fn plain_domain(raw: &[u8]) -> Option<&[u8]> {
     jid::plain_domain(raw)
-}
-
-/// Takes the next deliveries from `outbox`, as its writer does.
-#[must_use]
-pub fn take_next(outbox: &Outbox) -> Vec<Delivery> {
-    let mut ledger = Ledger::default();
-    let _ = outbox.poll_take_into(Waker::noop(), &mut ledger);
-    ledger.take_unwritten()
 }

@@ -26,6 +26,7 @@ const SITE_PREFIX_LEN: u32 = 48;
 /// grouped by /48.
 ///
 /// Any other [`LimiterKey`] can be the key: outgoing server connections are keyed by domain.
+#[derive(Debug)]
 pub struct ConnectionLimiter<S: LimiterKey = SourceNetwork> {
     /// Names the limiter in log lines.
     purpose: &'static str,
@@ -39,11 +40,13 @@ pub struct ConnectionLimiter<S: LimiterKey = SourceNetwork> {
 }
 
 /// A connection's permit from a [`ConnectionLimiter`], released on drop.
+#[derive(Debug)]
 pub struct ConnectionPermit<S: LimiterKey = SourceNetwork> {
     entry: Mutex<PermitEntry<S>>,
     evicted: CancellationToken,
 }
 
+#[derive(Debug)]
 struct PermitEntry<S: LimiterKey> {
     limiter: Arc<ConnectionLimiter<S>>,
     source: S,
@@ -66,6 +69,7 @@ impl LimiterKey for SourceNetwork {
 }
 
 /// The active permits. Chooses which one to evict.
+#[derive(Debug)]
 struct PermitTable<S> {
     /// Eviction tokens by source and sequence number.
     sources: BTreeMap<S, BTreeMap<u64, CancellationToken>>,
@@ -176,16 +180,6 @@ impl<S: LimiterKey> ConnectionLimiter<S> {
     }
 }
 
-impl<S: LimiterKey> fmt::Debug for ConnectionLimiter<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut debug = f.debug_struct("Crowd");
-        debug
-            .field("purpose", &self.purpose)
-            .field("most", &self.max);
-        debug.finish_non_exhaustive()
-    }
-}
-
 // === impl ConnectionPermit ===
 
 impl<S: LimiterKey> ConnectionPermit<S> {
@@ -248,12 +242,6 @@ impl<S: LimiterKey> Drop for ConnectionPermit<S> {
             permits.closing -= 1;
             limiter.closed.notify_one();
         }
-    }
-}
-
-impl<S: LimiterKey> fmt::Debug for ConnectionPermit<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Guest")
     }
 }
 

@@ -65,12 +65,6 @@ pub enum CipherError {
     /// No supported suite has this name.
     #[error("unknown cipher suite or keyword \"{0}\"; supported suites: {all}", all = names())]
     Unknown(String),
-    /// An OpenSSL cipher expression, whose meaning depends on the OpenSSL version.
-    #[error(
-        "\"{0}\" is an unsupported OpenSSL cipher expression; choose from {all}",
-        all = names()
-    )]
-    Expression(String),
     /// The list selects no suite.
     #[error("the list selects no supported cipher suite; supported suites: {all}", all = names())]
     Empty,
@@ -230,18 +224,7 @@ fn find(name: &str) -> Result<SupportedCipherSuite, CipherError> {
     let found = SUITES.iter().find(is);
     found
         .map(|&(.., suite)| suite)
-        .ok_or_else(|| match is_expression(name) {
-            true => CipherError::Expression(name.to_owned()),
-            false => CipherError::Unknown(name.to_owned()),
-        })
-}
-
-/// Whether `name` is an expression such as `!aNULL`, `+RSA`, `@STRENGTH`, `kEECDH+AES`, `HIGH` or
-/// `TLSv1.2`. A suite name contains hyphens or starts with `TLS_`.
-fn is_expression(name: &str) -> bool {
-    name.contains(['!', '+', '@', '='])
-        || name.starts_with('-')
-        || !(name.contains('-') || name.starts_with("TLS_"))
+        .ok_or_else(|| CipherError::Unknown(name.to_owned()))
 }
 
 /// All suite names, for error messages.
