@@ -3,13 +3,10 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use quick_xml::Reader;
-use quick_xml::events::{BytesStart, Event};
-
 use crate::client::ClientHandshake;
 use crate::component::{ANY_NAME, CHECK_FLAG, LoginObstacle};
-use crate::xmpp::Domain;
 use crate::xmpp::xml::{COMPONENT_ACCEPT, Framer, Limits, STREAMS};
+use crate::xmpp::{Domain, start_tag};
 
 pub(super) const NOT_SWITCHYARD: &str = "this is not a Switchyard node: point --node at a node's \
                                          component listener, not at the XMPP server";
@@ -146,17 +143,6 @@ fn is_from_node(header: &[u8]) -> bool {
         && start_tag(header).is_some_and(
             |tag| matches!(tag.try_get_attribute("id"), Ok(Some(id)) if is_own_id(&id.value)),
         )
-}
-
-fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
-    let mut reader = Reader::from_str(std::str::from_utf8(header).ok()?);
-    loop {
-        match reader.read_event().ok()? {
-            Event::Start(tag) | Event::Empty(tag) => return Some(tag),
-            Event::Eof => return None,
-            _ => {}
-        }
-    }
 }
 
 #[cfg(test)]

@@ -28,5 +28,6 @@ pub use stream::{CloseFrame, StreamError, XmppStreamId};
 pub use stream_condition::StreamCondition;
 pub(crate) use stringprep_profiles::fold;
 pub use tree::Tree;
+pub(crate) use tree::start_tag;
 pub use xml::stanza::StanzaBatch;
 pub use xml::{Span, Stanza, StanzaKind};

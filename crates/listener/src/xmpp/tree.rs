@@ -12,6 +12,18 @@ use super::bidi::escape_bidi;
 /// header.
 const MAX_PREFIXES: usize = 256;
 
+/// The start tag of a stream header, with its attributes as written.
+pub(crate) fn start_tag(header: &[u8]) -> Option<BytesStart<'_>> {
+    let mut reader = Reader::from_str(std::str::from_utf8(header).ok()?);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => return Some(tag),
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
 /// A parsed element with its descendants. Reading one takes time and memory in proportion to its
 /// length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

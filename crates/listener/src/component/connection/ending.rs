@@ -113,7 +113,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             is_cut_off: ended.as_ref().is_some_and(|(it, _)| it.is_cut_off()),
             is_reset: ending.acks.is_none() && ended.as_ref().is_some_and(|(_, end)| is_reset(end)),
             is_resumable: ending.acks.is_some(),
-            runs_command: self.stream.runs_command(),
+            runs_command: self.stream.client.runs_command,
         };
         if ending.cause == CloseCause::Hung {
             return self.drop_hung(ending, facts, reading).await;

@@ -413,8 +413,8 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             .meter()
             .connected(self.peer.to_string(), transport.tls_version());
         outbox.meter().set_logging_in(true);
-        if let Some(rooms) = self.stream.rooms() {
-            outbox.restore_rooms(rooms, self.stream.runs_command());
+        if let Some(rooms) = &self.stream.client.rooms {
+            outbox.restore_rooms(rooms, self.stream.client.runs_command);
         }
         let mut negotiation = self.negotiation(&shared, transport);
         let outcome = negotiation
@@ -440,7 +440,7 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
                 transport.acknowledge_promptly();
                 let hosts = &self.settings.fixed().hosts;
                 let has_sibling = shared.registrar.has_several_instances(component);
-                let around = (self.stream.runs_command(), has_sibling);
+                let around = (self.stream.client.runs_command, has_sibling);
                 let name = shared.ping_records.lock().of(&component.domain);
                 Pings::new(component, hosts, ping_key, timeout, around, name, &outbox)
             });

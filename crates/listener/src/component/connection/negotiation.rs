@@ -121,7 +121,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             self.proceed().await?;
             return Ok(NegotiationStep::StartTls);
         }
-        if self.stream.is_check() {
+        if self.stream.client.is_check {
             return Err(self.check(element).await?.into());
         }
         let request = self.stream.resumption_request(&element);
@@ -294,7 +294,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
         let arrival = Arrival {
             source: self.source,
             resumption: self.stream.resumption(request)?,
-            runs_command: self.stream.runs_command(),
+            runs_command: self.stream.client.runs_command,
         };
         let registrar = self.registrar;
         if self.header_wait.is_none() {

@@ -36,9 +36,9 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
         let shared = Arc::clone(&self.shared);
         let _components = Gauge::new(&shared.port.metrics.components);
         self.log(PeerEventKind::Connected, Some(&component.domain), "");
-        let supervised = self.stream.runs_command().then_some(&shared.registrar);
+        let supervised = self.stream.client.runs_command.then_some(&shared.registrar);
         let supervision = supervised.and_then(|it| it.supervise(component, self.id));
-        let sends_heartbeats = self.stream.sends_heartbeats();
+        let sends_heartbeats = self.stream.client.sends_heartbeats;
         let permits = (supervision.clone()).map(|it| PermitSource::new(it, sends_heartbeats));
         let listed = permits.as_ref().and_then(|it| shared.permits.insert(it));
         if let Some(count) = transport.tls_input() {

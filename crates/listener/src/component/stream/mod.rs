@@ -9,8 +9,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use memchr::memmem;
-use quick_xml::events::Event;
 
 use super::check::{ANY_NAME, CHECK_FLAG};
 use super::registrar::RegisterError;
@@ -25,7 +23,7 @@ use crate::xmpp::xml::{
     COMPONENT_ACCEPT, Protocol, STREAMS, StreamHeader, XmlError, XmlErrorKind, escape,
 };
 use crate::xmpp::{
-    CloseFrame, Component, Domain, StreamCondition, StreamError, Tree, XmppStreamId,
+    CloseFrame, Component, Domain, StreamCondition, StreamError, Tree, XmppStreamId, start_tag,
 };
 use handshake::{DigestCheck, proven, text_of_handshake, verify};
 
@@ -55,20 +53,26 @@ pub struct ComponentStream {
     requested_domain: Option<Domain>,
     /// Whether TLS has begun.
     in_tls: bool,
-    /// Whether the client's header has `resumption='1'`.
-    supports_resumption: bool,
-    /// Whether it also has `command='1'`.
-    runs_command: bool,
-    /// Whether it also has `heartbeats='1'`.
-    sends_heartbeats: bool,
-    /// Its `leases` attribute.
-    lease_key: Option<String>,
+    pub(super) client: ClientOffer,
     /// What the response header tells a resumable client.
     obstacle: Option<LoginObstacle>,
-    /// Whether it asks only for a check, so that the stream registers nothing.
-    is_check: bool,
-    /// The `rooms` attribute of its `<enable/>` or `<resume/>`.
-    rooms: Option<String>,
+}
+
+/// What a client says beyond XEP-0114, before its handshake.
+#[derive(Debug, Default)]
+pub(super) struct ClientOffer {
+    /// Its header has `resumption='1'`.
+    supports_resumption: bool,
+    /// It also has `command='1'`: see [`Arrival::runs_command`].
+    pub(super) runs_command: bool,
+    /// It also has `heartbeats='1'`.
+    pub(super) sends_heartbeats: bool,
+    /// Its `leases` attribute.
+    lease_key: Option<String>,
+    /// It asks only for a check, so that the stream registers nothing.
+    pub(super) is_check: bool,
+    /// The `rooms` attribute of its `<enable/>` or `<resume/>`, which its previous node has left.
+    pub(super) rooms: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,13 +97,8 @@ impl ComponentStream {
             state: State::AwaitHeader,
             requested_domain: None,
             in_tls,
-            supports_resumption: false,
-            runs_command: false,
-            sends_heartbeats: false,
-            lease_key: None,
+            client: ClientOffer::default(),
             obstacle: None,
-            is_check: false,
-            rooms: None,
         }
     }
 
@@ -109,9 +108,7 @@ impl ComponentStream {
         self.state = State::AwaitHeader;
         self.in_tls = true;
         self.requested_domain = None;
-        self.supports_resumption = false;
-        self.runs_command = false;
-        self.is_check = false;
+        self.client = ClientOffer::default();
     }
 
     pub(crate) fn requested_domain(&self) -> Option<&Domain> {
@@ -152,7 +149,7 @@ impl ComponentStream {
         if self.state != State::AwaitHeader {
             return Err(self.fail(out_of_order()));
         }
-        let is_nameless = self.is_check && header.to.as_deref() == Some(ANY_NAME);
+        let is_nameless = self.client.is_check && header.to.as_deref() == Some(ANY_NAME);
         let allowed = self.port.domains.as_ref().filter(|_| !is_nameless);
         let domain = match header::check(header, &self.config.hosts, allowed) {
             Ok(domain) => domain,
@@ -204,8 +201,8 @@ impl ComponentStream {
 
     /// Whether a plain login follows the response to `header`.
     pub(crate) fn precedes_plain_login(&self, header: &StreamHeader) -> bool {
-        !(self.supports_resumption
-            || self.is_check
+        !(self.client.supports_resumption
+            || self.client.is_check
             || header.is_empty
             || self.offers_features(header))
     }
@@ -439,7 +436,7 @@ impl ComponentStream {
             out.put_slice(b"' from='");
             escape(from.as_str(), out);
         }
-        if self.supports_resumption {
+        if self.client.supports_resumption {
             let (size, timeout) = (self.config.max_stanza_size, self.config.write_timeout);
             let terms = format!(
                 "' resumption='1' revision='1' causes='1' checks='1' history='1' \
@@ -487,23 +484,21 @@ impl ComponentStream {
     /// Looks for `resumption='1'` in the bytes of the client's header. Must precede
     /// [`Self::header`].
     pub(crate) fn note_header(&mut self, header: &[u8]) {
-        let value = |name| attribute(std::str::from_utf8(header).ok()?, name);
+        let tag = start_tag(header);
+        let value = |name| Some(tag.as_ref()?.try_get_attribute(name).ok()??.value);
         let has = |name| value(name).is_some_and(|it| it == "1");
-        self.supports_resumption =
-            memmem::find(header, b"resumption").is_some() && has("resumption");
-        self.runs_command = self.supports_resumption && has("command");
-        self.sends_heartbeats = self.runs_command && has("heartbeats");
-        self.lease_key = self.supports_resumption.then(|| value("leases")).flatten();
-        self.is_check = memmem::find(header, CHECK_FLAG.as_bytes()).is_some() && has(CHECK_FLAG);
-    }
-
-    pub(crate) const fn is_check(&self) -> bool {
-        self.is_check
+        let client = &mut self.client;
+        client.supports_resumption = has("resumption");
+        client.runs_command = client.supports_resumption && has("command");
+        client.sends_heartbeats = client.runs_command && has("heartbeats");
+        let lease_key = value("leases").filter(|_| client.supports_resumption);
+        client.lease_key = lease_key.map(Cow::into_owned);
+        client.is_check = has(CHECK_FLAG);
     }
 
     /// Whether this is a check that any component's secret passes.
     pub(crate) fn is_nameless_check(&self) -> bool {
-        self.is_check && self.requested_domain().map(Domain::as_str) == Some(ANY_NAME)
+        self.client.is_check && self.requested_domain().map(Domain::as_str) == Some(ANY_NAME)
     }
 
     /// Ends a check whose secret is valid. Neither outcome is the client's fault.
@@ -521,31 +516,19 @@ impl ComponentStream {
         CloseFrame { bytes, error: None }
     }
 
-    /// See [`Arrival::runs_command`].
-    pub(crate) const fn runs_command(&self) -> bool {
-        self.runs_command
-    }
-
-    /// Whether the client runs a command, and has promised heartbeats.
-    pub(crate) const fn sends_heartbeats(&self) -> bool {
-        self.sends_heartbeats
-    }
-
     /// The key of the connection whose leases the client asks for, unless it must start TLS first.
     pub(crate) fn lease_key(&self) -> Option<&str> {
         let needs_tls = self.offered_tls() == Some(TlsMode::StartTlsRequired);
-        self.lease_key.as_deref().filter(|_| !needs_tls)
-    }
-
-    /// What the client's previous node has left with it, if the client takes part in that.
-    pub(crate) fn rooms(&self) -> Option<&str> {
-        self.rooms.as_deref()
+        self.client.lease_key.as_deref().filter(|_| !needs_tls)
     }
 
     /// The request in the first element, if it is one.
     pub(crate) fn resumption_request(&mut self, element: &[u8]) -> Option<ResumptionRequest> {
-        let element = self.supports_resumption.then(|| Tree::read(element))??;
-        self.rooms = element.attribute("rooms").map(str::to_owned);
+        let element = self
+            .client
+            .supports_resumption
+            .then(|| Tree::read(element))??;
+        self.client.rooms = element.attribute("rooms").map(str::to_owned);
         match (element.namespace(), element.name()) {
             (SM, "enable") => Some(match element.attribute("resume") {
                 Some("true" | "1") => ResumptionRequest::Enable,
@@ -659,17 +642,4 @@ fn out_of_order() -> StreamError {
         StreamCondition::InternalServerError,
         "The stream is in another state",
     )
-}
-
-fn attribute(header: &str, name: &str) -> Option<String> {
-    let mut reader = quick_xml::Reader::from_str(header);
-    loop {
-        match reader.read_event() {
-            Ok(Event::Decl(_) | Event::Text(_)) => {}
-            Ok(Event::Start(tag)) => {
-                return Some(tag.try_get_attribute(name).ok()??.value.into_owned());
-            }
-            _ => return None,
-        }
-    }
 }
