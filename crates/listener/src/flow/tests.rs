@@ -1,9 +1,6 @@
 //! What the rules achieve together, for seeded budgets and crowds.
 
-use std::time::Duration;
-
 use fastrand::Rng;
-use tokio::time::Instant;
 
 use super::*;
 
