@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::sampler::{PeerStatus, TcpSampler};
 use super::stanza_acks::StanzaAcks;
 use crate::outbox::{Delivery, Ledger};
-use crate::system::{DuplicateSocket, SocketOption, TcpInfo};
-use crate::wire::{WriteHalf, with_tcp};
+use crate::system::{DuplicateSocket, SocketOption};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -30,7 +29,6 @@ struct ClosingLedger {
 pub(super) struct DetachedTcp {
     pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
-    pub(super) was_silent: bool,
     /// `None` if no file descriptor was available.
     pub(super) socket: Option<DuplicateSocket>,
 }
@@ -63,12 +61,6 @@ impl Outstanding {
         self.0.as_ref().is_some_and(|it| it.counted.is_none())
     }
 
-    /// Whether the peer's host had stopped acknowledging when the writer ended.
-    pub(crate) fn is_host_silent(&self) -> bool {
-        let tcp = self.0.as_ref().and_then(|closing| closing.tcp.as_ref());
-        tcp.is_some_and(|tcp| tcp.was_silent)
-    }
-
     /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile.
     /// Cancel safe.
     pub(crate) async fn wait_for_count(&mut self) {
@@ -87,16 +79,6 @@ impl Outstanding {
             let _already_closed = socket.shutdown(Shutdown::Write);
         }
         while closing.sample() {
-            sleep(INTERVAL).await;
-        }
-    }
-
-    /// Waits for TCP's acknowledgements on `writing`, if there is no descriptor for
-    /// [`Self::wait_for_tcp`] to use after the close. Cancel safe.
-    pub(crate) async fn wait_without_descriptor(&mut self, writing: &WriteHalf) {
-        while let Some(closing) = self.0.as_mut().filter(|it| it.socket().is_none())
-            && closing.apply(with_tcp(writing, |tcp| tcp.info()).ok())
-        {
             sleep(INTERVAL).await;
         }
     }
@@ -133,10 +115,7 @@ impl ClosingLedger {
     /// Takes a sample. True if stanzas remain and the peer's TCP can still acknowledge them.
     fn sample(&mut self) -> bool {
         self.count(Waker::noop());
-        self.apply(self.socket().and_then(|socket| socket.info().ok()))
-    }
-
-    fn apply(&mut self, info: Option<TcpInfo>) -> bool {
+        let info = self.socket().and_then(|socket| socket.info().ok());
         let (None, Some(tcp), Some(info)) = (&self.counted, &mut self.tcp, info) else {
             return false;
         };
