@@ -92,7 +92,12 @@ impl Driver<'_> {
         for host in [Host::Server].into_iter().chain(self.nodes()) {
             self.deployment.start(host);
         }
+        let (first, server) = (Host::Node(0).machine().id(), Host::Server.machine().id());
+        if setup.is_uplink_apart {
+            simulation::network().cut(first, server);
+        }
         self.run_until(4 * SECOND)?;
+        simulation::network().heal(first, server);
         if setup.stale.is_some() {
             self.reload()?;
         }

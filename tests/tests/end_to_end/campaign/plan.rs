@@ -16,7 +16,7 @@ pub(super) const TRAFFIC_START: Duration = Duration::from_secs(14);
 /// By now the users are in their rooms.
 const FIRST_FAULT: Duration = Duration::from_secs(20);
 /// The bots write at multiples of this time.
-pub(super) const ROUND: Duration = Duration::from_millis(250);
+pub(super) const ROUND: Duration = Duration::from_millis(500);
 /// Everything must be healthy this long after overlapping faults have healed.
 const RECOVERY: Duration = Duration::from_secs(30);
 /// The same after a single fault, counted from when its row has service back.
@@ -54,6 +54,8 @@ pub(super) struct Setup {
     pub(super) has_connectors: bool,
     /// The node that each copy tries first.
     pub(super) first_nodes: [usize; 2],
+    /// Whether the uplink starts on another node than the first, which is the leader.
+    pub(super) is_uplink_apart: bool,
     /// Whether all bots have a `[[component]]`. The pool always has one.
     pub(super) declares_bots: bool,
     pub(super) conflict: Conflict,
@@ -192,7 +194,7 @@ pub(super) fn millis(rng: &mut Rng, range: Range<u64>) -> Duration {
 
 /// A time within `rounds` after `start`. Mostly, the bots' stanzas are on their way then.
 fn moment(rng: &mut Rng, start: Duration, rounds: u32) -> Duration {
-    let latest = pick(rng, &[30, 30, 250]);
+    let latest = pick(rng, &[20, 20, 500]);
     start + ROUND * rng.u32(..rounds) + millis(rng, 0..latest)
 }
 
@@ -215,7 +217,7 @@ impl Plan {
             Target::OtherNodes(_) => Target::OtherNodes(rng.usize(..3)),
             _ => target,
         };
-        let at = moment(rng, FIRST_FAULT, 12);
+        let at = moment(rng, FIRST_FAULT, 6);
         let lasts = match action {
             Action::Crash => Duration::ZERO,
             _ if percent(rng, 25) => millis(rng, 500..8000),
@@ -254,9 +256,9 @@ impl Plan {
         let mut start = FIRST_FAULT;
         let mut steps = Vec::new();
         for _ in 0..rng.usize(2..=3) {
-            let at = moment(rng, start, 2);
+            let at = moment(rng, start, 1);
             steps.push(Step::random(rng, &setup, at));
-            start += ROUND * rng.u32(2..48);
+            start += ROUND * rng.u32(2..24);
         }
         let has_burst = behaviour == Behaviour::Batching || percent(rng, 25);
         let crashes = matches!(
@@ -317,6 +319,7 @@ impl Setup {
             copies: 2,
             has_connectors: true,
             first_nodes: [rng.usize(..3), rng.usize(..3)],
+            is_uplink_apart: rng.bool(),
             declares_bots: rng.bool(),
             conflict: Conflict::KickOld,
             has_module: percent(rng, 85),
@@ -348,6 +351,7 @@ impl Setup {
             copies: pick(rng, &[1, 2, 2]),
             has_connectors: percent(rng, 70),
             first_nodes: [rng.usize(..nodes), rng.usize(..nodes)],
+            is_uplink_apart: nodes > 1 && rng.bool(),
             declares_bots: rng.bool(),
             conflict,
             has_module: conflict != Conflict::Share && percent(rng, 85),

@@ -169,12 +169,8 @@ impl<'a> Incident<'a> {
     }
 
     /// The outages of a stanza's sender and receiver. There are none if the fault does not affect it.
-    fn outages(&self, stanza: &Journey) -> Vec<Outage> {
+    fn outages(&self, stanza: &Journey, to: Party) -> Vec<Outage> {
         let from = stanza.sent.from;
-        let to = match stanza.sent.to {
-            Party::Pool => self.shares.get(&from).copied().unwrap_or(Party::Pool),
-            to => to,
-        };
         let startup = self.startup * u32::from(stanza.sent.user.is_some());
         let outage = |(party, other, is_sender)| {
             let role = self.role(party, other)?;
@@ -209,14 +205,24 @@ impl<'a> Incident<'a> {
             Flows::FromUsers => from == Party::Server && outage.is_sender,
             Flows::FromGateway => from == Party::Gateway && outage.is_sender,
             Flows::FromDirect => outage.role == Role::Direct && outage.is_sender,
-            Flows::OfDirect => outage.role == Role::Direct,
         };
         let mut current = outages.iter().filter(|outage| stanza.at <= outage.end);
         current.any(|outage| flows.iter().any(|flows| includes(flows, outage)))
     }
 
     fn check_stanza(&self, stanza: &Journey, report: &mut Report) {
-        let (sent, outages) = (stanza.sent, self.outages(stanza));
+        let sent = stanza.sent;
+        let to = match sent.to {
+            Party::Pool => self.shares.get(&sent.from).copied().unwrap_or(Party::Pool),
+            to => to,
+        };
+        let outages = self.outages(stanza, to);
+        // The instances of a domain share a queue, so one can delay the stanzas for another.
+        let delays = match to {
+            Party::Bot(Bot::Pooled(it)) => self.outages(stanza, Party::Bot(Bot::Pooled(1 - it))),
+            _ => Vec::new(),
+        };
+        let due = (outages.iter().chain(&delays)).fold(stanza.at, |at, it| at.max(it.due));
         let may_bounce = self.covers(self.row.bounces, stanza, &outages);
         // These are lost where another stanza would bounce.
         let cannot_bounce = match (sent.kind, sent.from) {
@@ -239,14 +245,15 @@ impl<'a> Incident<'a> {
         if let Some((at, _)) = stanza.arrival
             && stanza.bounces.is_empty()
             && !may_be_lost
-            && at > outages.iter().fold(stanza.at, |at, it| at.max(it.due)) + TRANSIT
+            && at > due + TRANSIT
         {
             fail("late");
         }
         if let Some((first, ..)) = stanza.bounces.first() {
+            let is_awaited = stanza.arrival.is_none() && !may_be_lost;
             if !may_bounce && !may_be_lost {
                 fail("bounced");
-            } else if !may_be_lost && *first > self.due().max(self.start + LEASE_END) + SECOND {
+            } else if is_awaited && *first > self.due().max(self.start + LEASE_END) + SECOND {
                 fail("bounced late");
             }
             if stanza.bounces.iter().any(|it| !it.2.starts_with(ERROR)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use self::Back::{AfterBackoff, AfterRepair, Pause, UnlessLeader, Within};
 use self::Effect::{Login, Rejoin, Restart};
-use self::Flows::{All, FromDirect, FromGateway, FromUsers, InFlight, OfDirect};
+use self::Flows::{All, FromDirect, FromGateway, FromUsers, InFlight};
 use self::Role::{Between, Connector, Direct, Everybody, Gateway, Uplink};
 use crate::campaign::plan::Action::{
     self, Crash, Drain, FillDisk, Freeze, Kill, MissReload, Partition, PowerLoss, StallDisk, Stop,
@@ -63,8 +63,6 @@ pub(super) enum Flows {
     FromUsers,
     FromGateway,
     FromDirect,
-    /// To or from a direct component.
-    OfDirect,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -284,7 +282,6 @@ impl fmt::Display for Row {
             FromUsers => "from users",
             FromGateway => "from the gateway",
             FromDirect => "from direct",
-            OfDirect => "to or from direct",
         };
         let effects = self.effects.iter().map(|effect| match effect {
             Restart(0) => "restart".to_owned(),

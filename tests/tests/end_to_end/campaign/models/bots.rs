@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// and for its login.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// A bot writes to this many others in a round.
-const RECEIVERS: usize = 2;
+const RECEIVERS: usize = 3;
 /// The bytes of a message for a stalled bot.
 const LARGE: usize = 20_000;
 
