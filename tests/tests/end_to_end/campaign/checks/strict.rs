@@ -22,7 +22,7 @@ const IN_FLIGHT: Duration = Duration::from_millis(1500);
 const LEASE_END: Duration = Duration::from_secs(12);
 /// `status` must show an outage after this time (contract A9).
 const STATUS_OUTAGE: Duration = Duration::from_secs(20);
-/// It must show the recovery after this time.
+/// It can show a recovery this much before or after the first reply to a user.
 const STATUS_RECOVERY: Duration = Duration::from_secs(5);
 
 /// The fault of a run, as it happened.
@@ -307,8 +307,8 @@ impl<'a> Incident<'a> {
         });
         for (at, event) in &self.history.events {
             let Event::Status(row) = event else { continue };
-            let last_served = served.iter().filter(|it| *it <= at).max();
-            let is_out = last_served.is_some_and(|it| *it + STATUS_OUTAGE < *at);
+            let around = at.saturating_sub(STATUS_OUTAGE)..*at + STATUS_RECOVERY;
+            let is_out = *at > self.start && !served.iter().any(|it| around.contains(it));
             // A node with a fault cannot tell.
             let is_faulty = self.hosts.contains(&Host::Node(row.node));
             let end = match (is_faulty, is_affected) {
