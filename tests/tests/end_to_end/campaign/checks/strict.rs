@@ -18,6 +18,8 @@ const ERROR: &str = "wait remote-server-timeout";
 const TRANSIT: Duration = Duration::from_millis(200);
 /// A stanza is in flight for this long, until a probe or a ping has confirmed it.
 const IN_FLIGHT: Duration = Duration::from_millis(1500);
+/// The time of [`Flows::OnReturn`].
+const RETURN: Duration = Duration::from_secs(5);
 /// A bounce can wait until the failed node's lease has expired (contract C5).
 const LEASE_END: Duration = Duration::from_secs(12);
 /// `status` must show an outage after this time (contract A9).
@@ -69,7 +71,13 @@ pub(super) fn check(
     incident.check_components(report);
     incident.check_status(stanzas, report);
     if incident.has_quorum() {
-        health::check_shares(stanzas, report);
+        // A node that is cut off chooses among the instances that it reaches (contract B1).
+        let is_on_failed_node = |it: &Journey| {
+            incident.role(it.sent.from, it.sent.from) == Some(Role::Direct)
+                && it.at + IN_FLIGHT > incident.start
+                && it.at < incident.due()
+        };
+        health::check_shares(stanzas.iter().filter(|it| !is_on_failed_node(it)), report);
     }
     Ok(())
 }
@@ -181,9 +189,13 @@ impl<'a> Incident<'a> {
                 Back::Pause(millis) => back_by.min(stanza.at + Duration::from_millis(millis)),
                 _ => back_by,
             };
-            // Once a connector or the uplink has moved, nothing new may fail on its account.
-            let moves = matches!(role, Role::Connector | Role::Uplink) && self.has_quorum();
-            let moved = self.moved.get(&party).filter(|_| moves);
+            // Once a party has moved, nothing new may fail on its account. Only the old connection of
+            // a direct component can still get stanzas.
+            let moves = (role != Role::Direct || is_sender) && self.has_quorum();
+            let moved = self
+                .moved
+                .get(&party)
+                .filter(|_| moves && role != Role::Gateway);
             Some(Outage {
                 role,
                 is_sender,
@@ -200,14 +212,18 @@ impl<'a> Incident<'a> {
     fn covers(&self, flows: &[Flows], stanza: &Journey, outages: &[Outage]) -> bool {
         let from = stanza.sent.from;
         let includes = |flows: &Flows, outage: &Outage| match flows {
+            Flows::OnReturn => {
+                let is_return = (self.repair..self.repair + RETURN).contains(&stanza.at);
+                is_return && outage.role == Role::Direct && !outage.is_sender
+            }
+            _ if stanza.at > outage.end => false,
             Flows::All => true,
             Flows::InFlight => stanza.at <= self.start + TRANSIT,
             Flows::FromUsers => from == Party::Server && outage.is_sender,
             Flows::FromGateway => from == Party::Gateway && outage.is_sender,
             Flows::FromDirect => outage.role == Role::Direct && outage.is_sender,
         };
-        let mut current = outages.iter().filter(|outage| stanza.at <= outage.end);
-        current.any(|outage| flows.iter().any(|flows| includes(flows, outage)))
+        (outages.iter()).any(|outage| flows.iter().any(|flows| includes(flows, outage)))
     }
 
     fn check_stanza(&self, stanza: &Journey, report: &mut Report) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use self::Back::{AfterBackoff, AfterRepair, Pause, UnlessLeader, Within};
 use self::Effect::{Login, Rejoin, Restart};
-use self::Flows::{All, FromDirect, FromGateway, FromUsers, InFlight};
+use self::Flows::{All, FromDirect, FromGateway, FromUsers, InFlight, OnReturn};
 use self::Role::{Between, Connector, Direct, Everybody, Gateway, Uplink};
 use crate::campaign::plan::Action::{
     self, Crash, Drain, FillDisk, Freeze, Kill, MissReload, Partition, PowerLoss, StallDisk, Stop,
@@ -63,6 +63,8 @@ pub(super) enum Flows {
     FromUsers,
     FromGateway,
     FromDirect,
+    /// To a direct component just after the repair, when its node may still use the old connection.
+    OnReturn,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +83,7 @@ const fn cut_from(peers: Peers) -> Action {
     Partition(peers, Packets::All)
 }
 
-pub(crate) static ROWS: [Row; 16] = [
+pub(crate) static ROWS: [Row; 17] = [
     Row {
         event: "A node is stopped, drained or upgraded.",
         faults: &[(Stop, NODE), (Drain, NODE)],
@@ -114,14 +116,18 @@ pub(crate) static ROWS: [Row; 16] = [
             (Uplink, Within(12_000)),
             (Direct, Within(12_000)),
         ],
-        bounces: &[All],
+        bounces: &[All, OnReturn],
         losses: &[FromDirect],
         effects: &[],
     },
     Row {
         event: "A node is cut off from the other nodes only.",
         faults: &[(cut_from(Peers::Nodes), NODE)],
-        back: &[(Direct, AfterRepair(5000)), (Everybody, Within(12_000))],
+        back: &[
+            (Connector, Within(6000)),
+            (Uplink, Within(12_000)),
+            (Direct, AfterRepair(3000)),
+        ],
         bounces: &[All],
         losses: &[],
         effects: &[],
@@ -164,7 +170,7 @@ pub(crate) static ROWS: [Row; 16] = [
     Row {
         event: "Two or all nodes crash.",
         faults: &[(Kill, Target::OtherNodes(0)), (Kill, AllNodes)],
-        back: &[(Everybody, AfterRepair(5000))],
+        back: &[(Everybody, AfterRepair(3000))],
         bounces: &[All],
         losses: &[FromDirect, FromGateway],
         effects: &[Restart(5), Rejoin],
@@ -172,15 +178,23 @@ pub(crate) static ROWS: [Row; 16] = [
     Row {
         event: "All nodes are stopped.",
         faults: &[(Stop, AllNodes)],
-        back: &[(Everybody, AfterRepair(5000))],
+        back: &[(Everybody, AfterRepair(3000))],
         bounces: &[All],
         losses: &[],
         effects: &[Restart(12)],
     },
     Row {
-        event: "The gateway crashes, or its connector is stopped.",
-        faults: &[(Crash, ActiveCopy), (Stop, ActiveCopy)],
+        event: "The gateway's connector is stopped.",
+        faults: &[(Stop, ActiveCopy)],
         back: &[(Gateway, Within(3000))],
+        bounces: &[],
+        losses: &[],
+        effects: &[Restart(0)],
+    },
+    Row {
+        event: "The gateway crashes.",
+        faults: &[(Crash, ActiveCopy)],
+        back: &[(Gateway, Within(1000))],
         bounces: &[InFlight],
         losses: &[InFlight],
         effects: &[Restart(0)],
@@ -199,7 +213,7 @@ pub(crate) static ROWS: [Row; 16] = [
             (PowerLoss, ActiveCopy),
             (cut_from(Peers::Nodes), ActiveCopy),
         ],
-        back: &[(Gateway, Within(15_000))],
+        back: &[(Gateway, Within(13_000))],
         bounces: &[All],
         losses: &[InFlight],
         effects: &[Restart(0)],
@@ -282,6 +296,7 @@ impl fmt::Display for Row {
             FromUsers => "from users",
             FromGateway => "from the gateway",
             FromDirect => "from direct",
+            OnReturn => "on return",
         };
         let effects = self.effects.iter().map(|effect| match effect {
             Restart(0) => "restart".to_owned(),
