@@ -108,7 +108,7 @@ async fn serve<U: Users>(
     reader.next().await?;
     // A node tells the kind of server by its stream id.
     let id = match settings.conflict {
-        Conflict::Share => (system::random() | 1 << 63).to_string(),
+        Conflict::Share => (system::random() | (1 << 63)).to_string(),
         _ => format!("{:08x}-0000-4000-8000-000000000000", system::random() >> 32),
     };
     let domain = settings.domain;

@@ -242,7 +242,7 @@ impl Run {
                     _ => Kind::Chat,
                 },
                 user: Some(session),
-                connection: u64::from(self.id.0) << 32 | self.logins,
+                connection: (u64::from(self.id.0) << 32) | self.logins,
             });
             self.output += &format!(
                 "<message from='{from}/friend' to='{to}' id='{id}' type='{kind}'>\
