@@ -18,11 +18,13 @@ const ERROR: &str = "wait remote-server-timeout";
 const TRANSIT: Duration = Duration::from_millis(200);
 /// A stanza is in flight for this long, until a probe or a ping has confirmed it.
 const IN_FLIGHT: Duration = Duration::from_millis(1500);
+/// The time of [`Flows::OnReturn`].
+const RETURN: Duration = Duration::from_secs(5);
 /// A bounce can wait until the failed node's lease has expired (contract C5).
 const LEASE_END: Duration = Duration::from_secs(12);
 /// `status` must show an outage after this time (contract A9).
 const STATUS_OUTAGE: Duration = Duration::from_secs(20);
-/// It must show the recovery after this time.
+/// It can show a recovery this much before or after the first reply to a user.
 const STATUS_RECOVERY: Duration = Duration::from_secs(5);
 
 /// The fault of a run, as it happened.
@@ -69,7 +71,13 @@ pub(super) fn check(
     incident.check_components(report);
     incident.check_status(stanzas, report);
     if incident.has_quorum() {
-        health::check_shares(stanzas, report);
+        // A node that is cut off chooses among the instances that it reaches (contract B1).
+        let is_on_failed_node = |it: &Journey| {
+            incident.role(it.sent.from, it.sent.from) == Some(Role::Direct)
+                && it.at + IN_FLIGHT > incident.start
+                && it.at < incident.due()
+        };
+        health::check_shares(stanzas.iter().filter(|it| !is_on_failed_node(it)), report);
     }
     Ok(())
 }
@@ -169,12 +177,8 @@ impl<'a> Incident<'a> {
     }
 
     /// The outages of a stanza's sender and receiver. There are none if the fault does not affect it.
-    fn outages(&self, stanza: &Journey) -> Vec<Outage> {
+    fn outages(&self, stanza: &Journey, to: Party) -> Vec<Outage> {
         let from = stanza.sent.from;
-        let to = match stanza.sent.to {
-            Party::Pool => self.shares.get(&from).copied().unwrap_or(Party::Pool),
-            to => to,
-        };
         let startup = self.startup * u32::from(stanza.sent.user.is_some());
         let outage = |(party, other, is_sender)| {
             let role = self.role(party, other)?;
@@ -185,9 +189,13 @@ impl<'a> Incident<'a> {
                 Back::Pause(millis) => back_by.min(stanza.at + Duration::from_millis(millis)),
                 _ => back_by,
             };
-            // Once a connector or the uplink has moved, nothing new may fail on its account.
-            let moves = matches!(role, Role::Connector | Role::Uplink) && self.has_quorum();
-            let moved = self.moved.get(&party).filter(|_| moves);
+            // Once a party has moved, nothing new may fail on its account. Only the old connection of
+            // a direct component can still get stanzas.
+            let moves = (role != Role::Direct || is_sender) && self.has_quorum();
+            let moved = self
+                .moved
+                .get(&party)
+                .filter(|_| moves && role != Role::Gateway);
             Some(Outage {
                 role,
                 is_sender,
@@ -204,19 +212,33 @@ impl<'a> Incident<'a> {
     fn covers(&self, flows: &[Flows], stanza: &Journey, outages: &[Outage]) -> bool {
         let from = stanza.sent.from;
         let includes = |flows: &Flows, outage: &Outage| match flows {
+            Flows::OnReturn => {
+                let is_return = (self.repair..self.repair + RETURN).contains(&stanza.at);
+                is_return && outage.role == Role::Direct && !outage.is_sender
+            }
+            _ if stanza.at > outage.end => false,
             Flows::All => true,
             Flows::InFlight => stanza.at <= self.start + TRANSIT,
             Flows::FromUsers => from == Party::Server && outage.is_sender,
             Flows::FromGateway => from == Party::Gateway && outage.is_sender,
             Flows::FromDirect => outage.role == Role::Direct && outage.is_sender,
-            Flows::OfDirect => outage.role == Role::Direct,
         };
-        let mut current = outages.iter().filter(|outage| stanza.at <= outage.end);
-        current.any(|outage| flows.iter().any(|flows| includes(flows, outage)))
+        (outages.iter()).any(|outage| flows.iter().any(|flows| includes(flows, outage)))
     }
 
     fn check_stanza(&self, stanza: &Journey, report: &mut Report) {
-        let (sent, outages) = (stanza.sent, self.outages(stanza));
+        let sent = stanza.sent;
+        let to = match sent.to {
+            Party::Pool => self.shares.get(&sent.from).copied().unwrap_or(Party::Pool),
+            to => to,
+        };
+        let outages = self.outages(stanza, to);
+        // The instances of a domain share a queue, so one can delay the stanzas for another.
+        let delays = match to {
+            Party::Bot(Bot::Pooled(it)) => self.outages(stanza, Party::Bot(Bot::Pooled(1 - it))),
+            _ => Vec::new(),
+        };
+        let due = (outages.iter().chain(&delays)).fold(stanza.at, |at, it| at.max(it.due));
         let may_bounce = self.covers(self.row.bounces, stanza, &outages);
         // These are lost where another stanza would bounce.
         let cannot_bounce = match (sent.kind, sent.from) {
@@ -239,14 +261,15 @@ impl<'a> Incident<'a> {
         if let Some((at, _)) = stanza.arrival
             && stanza.bounces.is_empty()
             && !may_be_lost
-            && at > outages.iter().fold(stanza.at, |at, it| at.max(it.due)) + TRANSIT
+            && at > due + TRANSIT
         {
             fail("late");
         }
         if let Some((first, ..)) = stanza.bounces.first() {
+            let is_awaited = stanza.arrival.is_none() && !may_be_lost;
             if !may_bounce && !may_be_lost {
                 fail("bounced");
-            } else if !may_be_lost && *first > self.due().max(self.start + LEASE_END) + SECOND {
+            } else if is_awaited && *first > self.due().max(self.start + LEASE_END) + SECOND {
                 fail("bounced late");
             }
             if stanza.bounces.iter().any(|it| !it.2.starts_with(ERROR)) {
@@ -300,8 +323,8 @@ impl<'a> Incident<'a> {
         });
         for (at, event) in &self.history.events {
             let Event::Status(row) = event else { continue };
-            let last_served = served.iter().filter(|it| *it <= at).max();
-            let is_out = last_served.is_some_and(|it| *it + STATUS_OUTAGE < *at);
+            let around = at.saturating_sub(STATUS_OUTAGE)..*at + STATUS_RECOVERY;
+            let is_out = *at > self.start && !served.iter().any(|it| around.contains(it));
             // A node with a fault cannot tell.
             let is_faulty = self.hosts.contains(&Host::Node(row.node));
             let end = match (is_faulty, is_affected) {
