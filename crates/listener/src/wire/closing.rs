@@ -218,7 +218,10 @@ pub(crate) async fn close_stream<F: Future>(
         }
         route_late_input(input, &ended).await;
     };
-    if policy.late == LateInput::Discard && !outstanding.awaits_tcp() {
+    // A crash of this node would lose the bounces, so they do not wait for a silent host.
+    if outstanding.is_host_silent()
+        || policy.late == LateInput::Discard && !outstanding.awaits_tcp()
+    {
         return tokio::join!(report(outstanding.finish()), closing).0;
     }
     closing.await;

@@ -97,6 +97,36 @@ fn contract_b3_a_silent_or_draining_instance_replaces_no_other() -> Result<()> {
 }
 
 #[test]
+fn contract_b3_the_bounces_for_a_silent_instance_do_not_wait_for_its_close() -> Result<()> {
+    crate::simulated(|| {
+        start(Cluster::prepare(3)?)?.run(|cluster| {
+            let leader = cluster.leader()?;
+            let crashing = (leader + 1) % 3;
+            let mut sender = cluster[leader].connect(SENDER)?;
+            let mut working = Component::connect(cluster[leader].config().spare, TWO_NODES)?;
+            let _dead = dead_instance(&cluster[crashing], TWO_NODES)?;
+            wait_for_roles(&cluster[leader], TWO_NODES, &["active"; 2])?;
+            for user in 0..USERS {
+                sender.send_message(&format!("u{user}@{TWO_NODES}"), "hello")?;
+            }
+            wait_for_roles(&cluster[leader], TWO_NODES, &["active"])?;
+            thread::sleep(Duration::from_millis(200));
+            cluster[crashing].kill();
+
+            let mut counts = [0; 2];
+            for (count, component) in counts.iter_mut().zip([&mut working, &mut sender]) {
+                while component.receive_within(TIMEOUT)?.is_some() {
+                    *count += 1;
+                }
+            }
+            let [delivered, bounced] = counts;
+            ensure!(bounced > 0 && delivered + bounced == USERS, "{counts:?}");
+            Ok(())
+        })
+    })
+}
+
+#[test]
 fn contract_c2_a_node_whose_link_opens_during_a_handshake_is_not_silent() -> Result<()> {
     const ATTEMPTS: usize = 10;
     for _ in 0..ATTEMPTS {

@@ -29,6 +29,7 @@ struct ClosingLedger {
 pub(super) struct DetachedTcp {
     pub(super) sampler: TcpSampler,
     pub(super) offset: u64,
+    pub(super) was_silent: bool,
     /// `None` if no file descriptor was available.
     pub(super) socket: Option<DuplicateSocket>,
 }
@@ -59,6 +60,12 @@ impl Outstanding {
     /// Whether stanzas may still be acknowledged by TCP.
     pub(crate) fn awaits_tcp(&self) -> bool {
         self.0.as_ref().is_some_and(|it| it.counted.is_none())
+    }
+
+    /// Whether the peer's host had stopped acknowledging when the writer ended.
+    pub(crate) fn is_host_silent(&self) -> bool {
+        let tcp = self.0.as_ref().and_then(|closing| closing.tcp.as_ref());
+        tcp.is_some_and(|tcp| tcp.was_silent)
     }
 
     /// Waits until the peer has acknowledged everything by count. Its input must be read meanwhile.

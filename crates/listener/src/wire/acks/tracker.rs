@@ -377,7 +377,7 @@ impl AckTracker {
     ) -> (Vec<Delivery>, Outstanding) {
         self.resume(socket);
         self.activate(socket, ledger);
-        self.sample(socket, ledger);
+        let peer = self.sample(socket, ledger);
         let unwritten = ledger.take_unwritten();
         if ledger.is_acknowledged() {
             return (unwritten, Outstanding::default());
@@ -386,6 +386,7 @@ impl AckTracker {
             Some(DetachedTcp {
                 sampler: active.sampler,
                 offset: self.offset?,
+                was_silent: peer == PeerStatus::Silent,
                 socket: with_tcp(socket, |tcp| tcp.duplicate()).ok(),
             })
         });
