@@ -113,7 +113,7 @@ pub(crate) static ROWS: [Row; 17] = [
         ],
         back: &[
             (Connector, Within(6000)),
-            (Uplink, Within(12_000)),
+            (Uplink, Within(4000)),
             (Direct, Within(12_000)),
         ],
         bounces: &[All, OnReturn],
@@ -125,7 +125,7 @@ pub(crate) static ROWS: [Row; 17] = [
         faults: &[(cut_from(Peers::Nodes), NODE)],
         back: &[
             (Connector, Within(6000)),
-            (Uplink, Within(12_000)),
+            (Uplink, Within(4000)),
             (Direct, AfterRepair(3000)),
         ],
         bounces: &[All],
