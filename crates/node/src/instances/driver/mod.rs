@@ -122,9 +122,12 @@ impl Instances {
                     Some(loss) => this.update(|it, cx| it.lost(&loss, cx)),
                     None => return,
                 },
-                // Routes under `standby` depend on the node's lease.
+                // Routes under `standby` depend on the node's lease, and a stop waits while there is a quorum.
                 Ok(()) = incarnation.changed() => this.cluster.invalidate(),
-                Ok(()) = quorum.changed() => changed = Some(Changed::All),
+                Ok(()) = quorum.changed() => {
+                    this.cluster.invalidate();
+                    changed = Some(Changed::All);
+                }
                 domains = feed.next() => changed = Some(domains),
                 () = registry.routes().changed(seen) => {}
                 () = this.deadline_moved.notified() => {}
