@@ -67,7 +67,7 @@ fn contract_l1_errors_have_line_numbers() {
         (
             "port = 8888",
             "port = \"8888\"",
-            "19: \"listen.component.port\": expected an integer, found a string",
+            "19: \"listen.component.port\": expected an integer, found a string: remove the quotes",
         ),
         (
             "port = 8888",
@@ -201,7 +201,7 @@ fn contract_l1_errors_have_line_numbers() {
         (
             "name = \"node1\"",
             "name = the first",
-            "7: the value is neither a number nor true or false: text needs quotes",
+            "7: string values must be quoted, expected literal string",
         ),
         (
             "name = \"node1\"",
@@ -317,7 +317,7 @@ fn an_unparsable_file_is_reported_as_invalid_toml() {
     let nested = format!("[{}a]", "a.".repeat(200));
     let shown = errors(&nested);
     assert!(
-        shown.starts_with("node1.toml: the TOML cannot be read: "),
+        shown.starts_with("node1.toml:1: cannot recurse further"),
         "{shown}"
     );
 }

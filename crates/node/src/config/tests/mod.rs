@@ -137,7 +137,7 @@ fn omitted_keys_have_defaults() {
 #[test]
 fn contract_l1_only_a_standalone_node_has_a_default_name() {
     // An empty file may be half written, and a reload must not close every port because of it.
-    assert!(errors("").contains("\"node.name\": missing"));
+    assert!(errors("").contains("the file is empty"));
     for text in ["", "[node]\ndata_dir = \"/srv\""] {
         let listen = "[[listen.component]]\nport = 1\npassword = \"x\"\n";
         let Loaded {

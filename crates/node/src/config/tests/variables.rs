@@ -105,7 +105,7 @@ fn contract_l4_a_mistake_names_line_key_and_variable_and_no_value() {
     );
     let error = with_password("${V}hunter", "").unwrap_err();
     assert!(
-        error.contains("must be quoted") && !error.contains("hunter"),
+        error.starts_with("all.toml:3: unexpected key or value") && !error.contains("hunter"),
         "{error}"
     );
 }

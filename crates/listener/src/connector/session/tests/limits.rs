@@ -56,7 +56,7 @@ fn contract_s10_after_a_half_close_stanzas_count_once_no_reset_has_come() {
         it.node_writes(&message(1));
         assert_eq!(it.component_reads().trim(), message(1));
         it.pass(50);
-        assert_eq!(it.node_reads(), "");
+        assert_eq!(it.node_reads(), dropped_cause());
         if is_reset {
             it.session.component_gone(it.now);
         }

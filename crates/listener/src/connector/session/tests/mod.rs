@@ -175,7 +175,13 @@ fn stanzas_for_a_dead_component_are_not_acknowledged() {
     it.component_reads();
     it.session.component_gone(it.now);
     it.node_writes(&message(3));
-    assert_eq!(it.node_reads(), format!("<a xmlns='{SM}' h='1'/>{END}"));
+    let expected = format!("{}<a xmlns='{SM}' h='1'/>{END}", dropped_cause());
+    assert_eq!(it.node_reads(), expected);
+}
+
+fn dropped_cause() -> String {
+    let cause = crate::connector::failure::COMPONENT_DROPPED;
+    format!("<cause xmlns='{RS}'>{cause}</cause>")
 }
 
 #[test]
