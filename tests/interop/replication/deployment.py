@@ -96,7 +96,8 @@ def direct_biboumi(domain):
 def dns_records():
     records = ["local=/internal/", f"host-record={HOST},{PROSODY}", f"host-record=db.internal,{DATABASE}"]
     for name, address in NODES.items():
-        records += [f"host-record={host},{address}" for host in (f"{name}.internal", "cluster.internal", "switchyard-peers")]
+        hosts = (f"{name}.internal", "cluster.internal", "switchyard-peers")
+        records += [f"host-record={host},{address}" for host in hosts]
     for domain in (domain.replace(HOST, ZONES["s2s"]) for domain in UPLINKED):
         for priority, name in enumerate(SRV_TARGETS):
             records.append(f"srv-host=_xmpp-server._tcp.{domain},{name}.internal,5269,{priority}")
