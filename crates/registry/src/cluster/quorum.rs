@@ -17,7 +17,7 @@ use crate::tasks::BackgroundTasks;
 use crate::timers::QUORUM_CHECK_INTERVAL;
 
 /// Tracks whether the cluster has a quorum. It is lost after 1.5 election timeouts without a
-/// leader, or sooner if a majority of the voters is known to be unreachable.
+/// leader, or sooner if a majority of the voters is known to be unreachable or Raft has failed.
 #[derive(Clone)]
 pub(crate) struct Quorum {
     raft: Raft,
@@ -237,7 +237,8 @@ impl Quorum {
                 false if self.waits_for_brief_stall() => without_leader,
                 false => without_leader + QUORUM_CHECK_INTERVAL,
             };
-            let lost = without_leader > self.max_leaderless_time();
+            let has_failed = self.raft.metrics().borrow().running_state.is_err();
+            let lost = has_failed || without_leader > self.max_leaderless_time();
             self.lost
                 .send_if_modified(|present| std::mem::replace(present, lost) != lost);
             tasks.next_tick(QUORUM_CHECK_INTERVAL).await;
