@@ -253,14 +253,14 @@ impl Intruder {
 }
 
 impl ForgedLink {
-    /// Writes `xml` to the component `domain`, as it is.
+    /// Writes `xml` as it is to the component with this domain and registration.
     ///
     /// # Errors
     ///
     /// When the link has ended.
-    pub async fn write(&mut self, domain: &str, xml: &str) -> Result<()> {
+    pub async fn write(&mut self, to: (&str, u64), xml: &str) -> Result<()> {
         self.written += 1;
-        let batch = batch(self.written, domain, xml);
+        let batch = batch(self.written, to, xml);
         Ok(self.requests.send(batch).await?)
     }
 
@@ -480,12 +480,7 @@ impl ForgedIdentity {
                 };
                 members.report(request).await.map(drop)
             }
-            "Open" => {
-                let mut link = Intruder::open_link(&channel, self).await?;
-                // An accepted link already counts as success.
-                let _ = link.write("a.example", "</message></oops>").await;
-                Ok(())
-            }
+            "Open" => Intruder::open_link(&channel, self).await.map(drop),
             "Detour" => {
                 let request = api::DetourRequest {
                     from: self.id,
@@ -634,11 +629,11 @@ impl ForgedIdentity {
     }
 }
 
-fn batch(first_seq: u64, domain: &str, xml: &str) -> api::LinkRequest {
+fn batch(first_seq: u64, (domain, registration): (&str, u64), xml: &str) -> api::LinkRequest {
     let destination = api::Destination {
         name: domain.to_owned(),
         is_subdomain: false,
-        registration: 0,
+        registration,
     };
     let parcel = api::Parcel {
         destination: 0,

@@ -42,6 +42,13 @@ fn id_of(via: &Node, node: &str) -> Result<u64> {
     row.and_then(|row| row["id"].as_u64()).context("no id")
 }
 
+/// How a link names the component `a.example`.
+fn destination(via: &Node) -> Result<(&'static str, u64)> {
+    let listed = via.query(&["components", "--domain", "a.example"])?;
+    let registration = listed["components"][0]["connection"].as_u64();
+    Ok(("a.example", registration.context("it is not listed")?))
+}
+
 /// A forged message to `a.example`.
 fn forged(body: &str) -> String {
     format!("<message from='b.example' to='a.example'><body>{body}</body></message>")
@@ -129,10 +136,11 @@ fn contract_g1_nodes_accept_calls_only_from_current_members() -> Result<()> {
         // A link that it opened as a member stops working once it is removed.
         let runtime = tokio::runtime::Runtime::new()?;
         let identity = ForgedIdentity::to(&cluster[0], "node4", former)?;
+        let to = destination(&cluster[0])?;
         let (_channel, mut link) = runtime.block_on(async {
             let channel = certificate("node4")?.connect(&identity.to.0).await?;
             let mut link = Intruder::open_link(&channel, &identity).await?;
-            link.write("a.example", &forged("from a member")).await?;
+            link.write(to, &forged("from a member")).await?;
             anyhow::Ok((channel, link))
         })?;
         a.receive_message("from a member")?;
@@ -141,7 +149,7 @@ fn contract_g1_nodes_accept_calls_only_from_current_members() -> Result<()> {
         cluster[new].wait_exit()?;
         cluster[0].wait_for_log("Node was removed permanently")?;
         // The stream may have ended.
-        let _ = runtime.block_on(link.write("a.example", "</message></oops>"));
+        let _ = runtime.block_on(link.write(to, "</message></oops>"));
         const UNKNOWN_ID: u64 = 77;
         let intruders: [(&str, (&str, u64), &[&str]); 7] = [
             ("node4", ("node4", former), &all),
@@ -416,10 +424,11 @@ fn contract_g1_a_revoked_certificate_ends_its_connections() -> Result<()> {
         let identity = ForgedIdentity::to(&cluster[0], "node3", id_of(&cluster[0], "node3")?)?;
         let mut a = cluster[0].connect("a.example")?;
         let mut b = cluster[1].connect("b.example")?;
+        let to = destination(&cluster[0])?;
         let (channel, mut link) = runtime.block_on(async {
             let channel = stolen.connect(&identity.to.0).await?;
             let mut link = Intruder::open_link(&channel, &identity).await?;
-            link.write("a.example", &forged("forged")).await?;
+            link.write(to, &forged("forged")).await?;
             anyhow::Ok((channel, link))
         })?;
         // A member's certificate gives full access until it is revoked.
