@@ -38,6 +38,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             "StatusResponse.leader",
             r#"#[serde(serialize_with = "crate::pb::or_null")]"#,
         );
+    // The JSON has these as the strings `policy` and `role`.
+    for field in ["Component.balance", "Component.instance_role"] {
+        builder = builder.field_attribute(field, "#[serde(skip)]");
+    }
     for message in PRINTED {
         builder = builder.type_attribute(message, "#[derive(serde::Serialize)]");
     }

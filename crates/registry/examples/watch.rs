@@ -133,7 +133,10 @@ fn key(row: &Component) -> (String, bool, String, u64) {
 async fn open(node: &str, from_revision: u64) -> Result<Streaming<WatchResponse>, Box<dyn Error>> {
     let address = node.strip_prefix("http://").unwrap_or(node);
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-    let mut request = Request::new(WatchRequest { from_revision });
+    let mut request = Request::new(WatchRequest {
+        from_revision,
+        ..Default::default()
+    });
     if let Ok(token) = std::env::var("SWITCHYARD_TOKEN") {
         let is_loopback = node.starts_with("localhost:")
             || (node.parse::<SocketAddr>()).is_ok_and(|it| it.ip().is_loopback());

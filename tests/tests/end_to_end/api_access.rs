@@ -200,7 +200,7 @@ fn contract_a2_a_watch_ends_when_its_token_is_removed() -> Result<()> {
 async fn watch(node: &Node, token: &str) -> Result<Streaming<WatchResponse>> {
     let api = format!("http://{}", node.config().api);
     let channel = Channel::from_shared(api)?.connect().await?;
-    let mut request = Request::new(WatchRequest { from_revision: 0 });
+    let mut request = Request::new(WatchRequest::default());
     let authorization = format!("Bearer {token}").parse()?;
     request
         .metadata_mut()

@@ -100,7 +100,10 @@ async fn check_api(node: &Node, from_revision: u64, instance: &str) -> Result<()
         "{found:?}"
     );
     let mut watch = api
-        .watch(WatchRequest { from_revision })
+        .watch(WatchRequest {
+            from_revision,
+            ..Default::default()
+        })
         .await?
         .into_inner();
     loop {

@@ -117,7 +117,7 @@ fn contract_a1_the_api_serves_lookups_lists_and_watches() -> Result<()> {
                 .connect()
                 .await?;
             let mut client = RegistryClient::new(channel);
-            let request = WatchRequest { from_revision: 0 };
+            let request = WatchRequest::default();
             let mut watch = client.watch(request).await?.into_inner();
             let snapshot = next(&mut watch).await?;
             ensure!(
@@ -151,6 +151,7 @@ fn contract_a1_the_api_serves_lookups_lists_and_watches() -> Result<()> {
             // A client that was disconnected resumes from its last revision.
             let request = WatchRequest {
                 from_revision: revision,
+                ..Default::default()
             };
             let mut missed = client.watch(request).await?.into_inner();
             let (removed, at) = one_change(&mut missed, Kind::Removed).await?;
@@ -187,6 +188,7 @@ fn contract_a1_a_watch_follows_a_list_of_several_pages_from_the_first_one() -> R
 
             let request = WatchRequest {
                 from_revision: one.revision,
+                ..Default::default()
             };
             let mut watch = client.watch(request).await?.into_inner();
             let heartbeat = loop {

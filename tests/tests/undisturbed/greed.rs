@@ -272,7 +272,7 @@ async fn dashboard(api: SocketAddr, watches: usize, components: usize) -> Result
     let mut client = RegistryClient::new(channel);
     let mut open = Vec::new();
     for _ in 0..watches {
-        let request = WatchRequest { from_revision: 0 };
+        let request = WatchRequest::default();
         let mut watch = client.watch(request).await?.into_inner();
         let mut seen = 0;
         loop {
@@ -287,7 +287,7 @@ async fn dashboard(api: SocketAddr, watches: usize, components: usize) -> Result
         open.push(watch);
     }
     loop {
-        let request = WatchRequest { from_revision: 0 };
+        let request = WatchRequest::default();
         match client.watch(request).await {
             Ok(watch) => open.push(watch.into_inner()),
             Err(status) => {

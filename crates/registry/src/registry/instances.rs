@@ -90,7 +90,7 @@ impl Registry {
     pub fn component(&self, name: &Name, id: RegistrationId) -> Option<Component> {
         self.core.replica.read(|state| {
             let row = state.table.row(name, (self.node_id(), id))?;
-            Some(convert::component(&state.table.full_row(name, row)))
+            convert::component(&state.table.full_row(name, row))
         })
     }
 
@@ -102,7 +102,7 @@ impl Registry {
             let connected = connected.iter().map(|(name, it)| table.full_row(name, it));
             let awaited = awaited.iter().map(|(name, it)| table.awaited_row(name, it));
             let rows = connected.chain(awaited);
-            rows.map(|it| convert::component(&it)).collect()
+            rows.filter_map(|it| convert::component(&it)).collect()
         })
     }
 
@@ -111,9 +111,8 @@ impl Registry {
     pub fn awaited_components(&self) -> Vec<Component> {
         self.core.replica.read(|ReplicaState { table, .. }| {
             let awaited = table.absent.all_awaited();
-            let components = awaited.filter(|(name, _)| name.domain.is_domain());
-            let rows = components.map(|(name, it)| table.awaited_row(name, it));
-            rows.map(|it| convert::component(&it)).collect()
+            let rows = awaited.map(|(name, it)| table.awaited_row(name, it));
+            rows.filter_map(|it| convert::component(&it)).collect()
         })
     }
 }

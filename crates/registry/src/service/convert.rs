@@ -1,11 +1,15 @@
 //! Converts table rows and deltas to messages of the `Registry` API.
 
+use super::filter::RowFilter;
 use crate::pb::registry as pb;
+use crate::pb::registry::change::Kind;
 use crate::table::{Delta, FullRow, TableChange};
+use crate::{InstanceRole, Policy};
 
-pub(crate) fn component(row: &FullRow) -> pb::Component {
+/// The only way from a row to the API. `None` for an internal row.
+pub(crate) fn component(row: &FullRow) -> Option<pb::Component> {
     let registration = &row.registration;
-    pb::Component {
+    registration.name.domain.is_domain().then(|| pb::Component {
         domain: registration.name.domain.to_string(),
         node: row.node_name.to_string(),
         incarnation: registration.incarnation.0,
@@ -18,12 +22,21 @@ pub(crate) fn component(row: &FullRow) -> pb::Component {
         policy: registration.placement.policy.to_string(),
         role: row.role.to_string(),
         resumptions: row.record.map_or(0, |it| it.resumptions),
-    }
+        balance: balance(registration.placement.policy).into(),
+        instance_role: instance_role(row.role).into(),
+    })
 }
 
-/// The component changes in `delta`, or `None` if it has none.
-pub(super) fn watch_response(delta: &Delta) -> Option<pb::WatchResponse> {
-    let changes: Vec<pb::Change> = delta.changes.iter().filter_map(change).collect();
+/// The changes in `delta` that match `filter`, or `None` if it has none.
+pub(super) fn watch_response(delta: &Delta, filter: &RowFilter) -> Option<pb::WatchResponse> {
+    let changes = delta.changes.iter().filter_map(|it| match it {
+        TableChange::Added(row) | TableChange::Updated(row) => change(Kind::Added, row, filter),
+        TableChange::Removed(row) => change(Kind::Removed, row, filter),
+        TableChange::Awaited(_) | TableChange::NodeJoined { .. } | TableChange::NodeGone { .. } => {
+            None
+        }
+    });
+    let changes: Vec<pb::Change> = changes.collect();
     (!changes.is_empty()).then_some(pb::WatchResponse {
         revision: delta.revision,
         changes,
@@ -31,27 +44,28 @@ pub(super) fn watch_response(delta: &Delta) -> Option<pb::WatchResponse> {
     })
 }
 
-pub(super) fn added(component: pb::Component) -> pb::Change {
-    pb::Change {
-        kind: pb::change::Kind::Added.into(),
-        component: Some(component),
+pub(super) fn change(kind: Kind, row: &FullRow, filter: &RowFilter) -> Option<pb::Change> {
+    let row = filter.matches(row).then_some(row)?;
+    Some(pb::Change {
+        kind: kind.into(),
+        component: Some(component(row)?),
+    })
+}
+
+fn balance(policy: Policy) -> pb::Balance {
+    match policy {
+        Policy::Local => pb::Balance::Local,
+        Policy::Sender => pb::Balance::Sender,
+        Policy::Recipient => pb::Balance::Recipient,
+        Policy::Standby => pb::Balance::Standby,
     }
 }
 
-fn change(change: &TableChange) -> Option<pb::Change> {
-    match change {
-        TableChange::Added(row) | TableChange::Removed(row)
-            if !row.registration.name.domain.is_domain() =>
-        {
-            None
-        }
-        TableChange::Added(row) | TableChange::Updated(row) => Some(added(component(row))),
-        TableChange::Removed(row) => Some(pb::Change {
-            kind: pb::change::Kind::Removed.into(),
-            component: Some(component(row)),
-        }),
-        TableChange::Awaited(_) | TableChange::NodeJoined { .. } | TableChange::NodeGone { .. } => {
-            None
-        }
+fn instance_role(role: InstanceRole) -> pb::InstanceRole {
+    match role {
+        InstanceRole::Active => pb::InstanceRole::Active,
+        InstanceRole::Standby => pb::InstanceRole::Standby,
+        InstanceRole::Draining => pb::InstanceRole::Draining,
+        InstanceRole::Awaited => pb::InstanceRole::Awaited,
     }
 }

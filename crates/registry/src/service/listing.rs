@@ -7,6 +7,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::convert;
+use super::filter::{RowFilter, requested_domain};
 use crate::pb::registry as pb;
 use crate::raft::ReplicaState;
 use crate::table::{AwaitedInstance, ComponentRow, Name, RegistryTable};
@@ -15,13 +16,7 @@ use crate::{DomainKey, PrepareDomain};
 /// The filters and the start position of one page of the component table.
 #[derive(Debug)]
 pub(super) struct ListQuery {
-    /// Selects the rows that serve this domain, including those of a prefix (see
-    /// [`RegistryTable::find`]).
-    domain: Option<DomainKey>,
-    prefix: Option<String>,
-    node: Option<String>,
-    hidden: Option<bool>,
-    is_subdomain: Option<bool>,
+    filter: RowFilter,
     after: Option<PageCursor>,
     page_size: usize,
 }
@@ -56,17 +51,14 @@ impl ListQuery {
                     .ok_or_else(|| Status::invalid_argument("page_token is invalid"))?,
             ),
         };
-        let domain = request.domain.map(|domain| {
-            prepare(&domain).map_err(|error| {
-                Status::invalid_argument(format!("{domain:?} is not a valid domain: {error}"))
-            })
-        });
         Ok(Self {
-            domain: domain.transpose()?,
-            prefix: request.domain_prefix,
-            node: request.node,
-            hidden: request.hidden,
-            is_subdomain: request.is_subdomain,
+            filter: RowFilter {
+                domain: requested_domain(request.domain, prepare)?,
+                prefix: request.domain_prefix,
+                node: request.node,
+                hidden: request.hidden,
+                is_subdomain: request.is_subdomain,
+            },
             after,
             page_size: page_size as usize,
         })
@@ -88,11 +80,12 @@ impl ListQuery {
             components: page.components,
             awaited: page.awaited,
             next_page_token: page.next.map(|cursor| cursor.token()).unwrap_or_default(),
+            ..pb::ListResponse::default()
         }
     }
 
     fn visit(&self, table: &RegistryTable, page: &mut ListPage) -> ControlFlow<()> {
-        if let Some(domain) = &self.domain {
+        if let Some(domain) = &self.filter.domain {
             let prefix = Name::of_prefix(domain.clone());
             let of_prefix = table.absent.awaited(&prefix).iter();
             let awaited = of_prefix
@@ -141,11 +134,11 @@ impl ListQuery {
         awaited: &[&AwaitedInstance],
         page: &mut ListPage,
     ) -> ControlFlow<()> {
-        if !self.matches_name(name) {
+        if !self.filter.matches_name(name) {
             return ControlFlow::Continue(());
         }
         for (node, row, awaited) in sorted_by_node(table, rows, awaited) {
-            if self.is_seen(name, node, row) || !self.matches_row(node, row) {
+            if self.is_seen(name, node, row) || !self.filter.matches_row(node, row.hidden) {
                 continue;
             }
             if page.components.len() == self.page_size || page.bytes >= MAX_PAGE_BYTES {
@@ -159,7 +152,9 @@ impl ListQuery {
                 Some(awaited) => (&mut page.awaited, table.awaited_row(name, awaited)),
                 None => (&mut page.components, table.full_row(name, row)),
             };
-            let component = convert::component(&full);
+            let Some(component) = convert::component(&full) else {
+                continue;
+            };
             page.bytes += component.encoded_len();
             list.push(component);
             page.last = Some(PageCursor {
@@ -173,7 +168,7 @@ impl ListQuery {
 
     /// The first name that can match.
     fn start(&self) -> Name {
-        let first = self.prefix.as_deref().and_then(DomainKey::read);
+        let first = self.filter.prefix.as_deref().and_then(DomainKey::read);
         let first = first.map(|domain| Name {
             domain,
             is_subdomain: false,
@@ -184,23 +179,9 @@ impl ListQuery {
 
     /// True if neither this name nor any later one matches.
     fn is_past(&self, name: &Name) -> bool {
-        self.prefix.as_deref().is_some_and(|prefix| {
+        self.filter.prefix.as_deref().is_some_and(|prefix| {
             name.domain.as_str() > prefix && !name.domain.as_str().starts_with(prefix)
         })
-    }
-
-    fn matches_name(&self, name: &Name) -> bool {
-        self.prefix
-            .as_deref()
-            .is_none_or(|prefix| name.domain.as_str().starts_with(prefix))
-            && self
-                .is_subdomain
-                .is_none_or(|is_subdomain| name.is_subdomain == is_subdomain)
-    }
-
-    fn matches_row(&self, node: &str, row: &ComponentRow) -> bool {
-        self.node.as_deref().is_none_or(|wanted| node == wanted)
-            && self.hidden.is_none_or(|hidden| row.hidden == hidden)
     }
 
     fn is_seen(&self, name: &Name, node: &str, row: &ComponentRow) -> bool {

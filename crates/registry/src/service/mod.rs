@@ -7,12 +7,15 @@
 mod cluster;
 pub(crate) mod convert;
 mod domains;
+mod filter;
 mod listing;
 pub(crate) mod peer;
 mod registry;
 mod response_queue;
 mod status;
 mod watch;
+#[cfg(test)]
+mod watched_copy_test;
 
 use std::sync::Arc;
 

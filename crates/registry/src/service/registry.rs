@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::filter::{RowFilter, requested_domain};
 use super::listing::ListQuery;
 use super::response_queue::ResponseQueue;
 use super::watch::{self, FreshnessCheck, SnapshotCache};
@@ -123,6 +124,7 @@ impl registry_server::Registry for RegistryService {
             revision: found.revision,
             components: found.components,
             awaited: found.awaited,
+            cluster_id: self.freshness_check.cluster_id(),
         }))
     }
 
@@ -136,7 +138,10 @@ impl registry_server::Registry for RegistryService {
         self.confirm(linearizable).await?;
         let replica = Arc::clone(&self.replica);
         let page = move || replica.read(|state| query.page(state));
-        Ok(Response::new(self.responses.build(page).await?))
+        Ok(Response::new(pb::ListResponse {
+            cluster_id: self.freshness_check.cluster_id(),
+            ..self.responses.build(page).await?
+        }))
     }
 
     type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
@@ -145,7 +150,15 @@ impl registry_server::Registry for RegistryService {
         &self,
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let from = request.into_inner().from_revision;
+        let request = request.into_inner();
+        let from = request.from_revision;
+        let filter = RowFilter {
+            domain: requested_domain(request.domain, self.prepare)?,
+            prefix: request.domain_prefix,
+            node: request.node,
+            hidden: request.hidden,
+            is_subdomain: request.is_subdomain,
+        };
         watch::catch_up(&self.replica, &self.freshness_check, from).await?;
         let stream = watch::watch(
             &self.replica,
@@ -153,6 +166,7 @@ impl registry_server::Registry for RegistryService {
             &self.responses,
             &self.freshness_check,
             from,
+            Arc::new(filter),
         )?;
         Ok(Response::new(stream))
     }
@@ -183,7 +197,10 @@ mod tests {
             replica.apply(LogId::new(CommittedLeaderId::new(1, 1), 7), None, None);
             replica.announce_applied();
         });
-        let request = pb::WatchRequest { from_revision: 7 };
+        let request = pb::WatchRequest {
+            from_revision: 7,
+            ..Default::default()
+        };
         let watching = registry_server::Registry::watch(&service, Request::new(request)).await;
         assert!(watching.is_ok());
         behind.await.unwrap();

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 
 use super::convert;
+use super::filter::RowFilter;
 use super::response_queue::ResponseQueue;
 use crate::cluster::{NoQuorum, ReadCoalescer};
 use crate::pb::registry as pb;
@@ -36,16 +37,20 @@ pub(super) fn watch(
     responses: &ResponseQueue,
     freshness_check: &FreshnessCheck,
     revision: u64,
+    filter: Arc<RowFilter>,
 ) -> Result<BoxStream<'static, WatchItem>, Status> {
     let (snapshot, after) = if revision == 0 {
         let snapshot = snapshots.take(replica);
         let after = snapshot.revision;
-        (Some(messages(snapshot, responses.clone())), after)
+        (
+            Some(messages(snapshot, responses.clone(), Arc::clone(&filter))),
+            after,
+        )
     } else {
         (None, revision)
     };
-    let watcher =
-        WatchCursor::new(replica, after, freshness_check.subscribe()).map_err(out_of_range)?;
+    let watcher = WatchCursor::new(replica, after, freshness_check.subscribe(), filter)
+        .map_err(out_of_range)?;
     let changes = stream::try_unfold(
         (watcher, responses.clone()),
         |(mut watcher, responses)| async {
@@ -94,20 +99,21 @@ pub(super) async fn catch_up(
 fn messages(
     snapshot: Arc<TableSnapshot>,
     responses: ResponseQueue,
+    filter: Arc<RowFilter>,
 ) -> impl Stream<Item = WatchItem> + Send + 'static {
-    stream::unfold(Some(0), move |next| {
+    let pieces = stream::unfold(Some(0), move |next| {
         let (snapshot, responses) = (Arc::clone(&snapshot), responses.clone());
+        let filter = Arc::clone(&filter);
         async move {
             let start = next?;
             let (revision, length) = (snapshot.revision, snapshot.length);
-            let rows = move || snapshot.rows(start, SNAPSHOT_ROWS);
+            let rows = move || snapshot.rows(start, &filter);
             let rows = match responses.build(rows).await {
                 Ok(Some(rows)) => rows,
                 Ok(None) => return Some((Err(too_slow()), None)),
                 Err(status) => return Some((Err(status), None)),
             };
-            let end = start + rows.len();
-            let next = (end < length).then_some(end);
+            let next = Some(start + SNAPSHOT_ROWS).filter(|end| *end < length);
             let message = pb::WatchResponse {
                 revision,
                 changes: rows,
@@ -116,7 +122,8 @@ fn messages(
             };
             Some((Ok(message), next))
         }
-    })
+    });
+    pieces.try_filter(|it| std::future::ready(it.snapshot_end || !it.changes.is_empty()))
 }
 
 fn out_of_range(reason: OutOfRange) -> Status {
@@ -134,6 +141,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// heartbeats.
 struct WatchCursor {
     replica: Arc<Replica>,
+    filter: Arc<RowFilter>,
     /// Everything up to this revision has been sent.
     sent: u64,
     /// `deltas` carries the changes after this revision.
@@ -152,10 +160,12 @@ impl WatchCursor {
         replica: &Arc<Replica>,
         sent: u64,
         freshness: watch::Receiver<Freshness>,
+        filter: Arc<RowFilter>,
     ) -> Result<Self, OutOfRange> {
         let (subscribed, deltas) = replica.subscribe_after(sent)?;
         Ok(Self {
             replica: Arc::clone(replica),
+            filter,
             sent,
             subscribed,
             deltas,
@@ -176,8 +186,9 @@ impl WatchCursor {
             };
             let delta = delta?;
             self.advance(delta.revision)?;
+            let filter = Arc::clone(&self.filter);
             // A delta can be large: it has all components of a node that died.
-            let response = move || convert::watch_response(&delta);
+            let response = move || convert::watch_response(&delta, &filter);
             if let Some(response) = responses.build(response).await? {
                 return Ok(response);
             }
@@ -309,11 +320,12 @@ impl TableSnapshot {
         }
     }
 
-    /// At most `limit` rows from index `start`. `None` if the rows were dropped.
-    fn rows(&self, start: usize, limit: usize) -> Option<Vec<pb::Change>> {
+    /// The matching rows among [`SNAPSHOT_ROWS`] from index `start`. `None` if the rows were dropped.
+    fn rows(&self, start: usize, filter: &RowFilter) -> Option<Vec<pb::Change>> {
         let rows = self.rows.read();
-        let rows = rows.as_ref()?.iter().skip(start).take(limit);
-        Some(rows.map(convert::component).map(convert::added).collect())
+        let rows = rows.as_ref()?.iter().skip(start).take(SNAPSHOT_ROWS);
+        let added = |row| convert::change(pb::change::Kind::Added, row, filter);
+        Some(rows.filter_map(added).collect())
     }
 }
 
@@ -373,7 +385,7 @@ impl FreshnessCheck {
     }
 
     /// The id of the cluster that the revisions belong to.
-    fn cluster_id(&self) -> u64 {
+    pub(super) fn cluster_id(&self) -> u64 {
         (self.cluster_id)()
     }
 
@@ -435,6 +447,7 @@ mod tests {
             &ResponseQueue::default(),
             &cut_off(),
             revision,
+            Arc::default(),
         )
     }
 
@@ -569,9 +582,16 @@ mod tests {
                 .ok_or(NoQuorum)
         });
         let (snapshots, responses) = (SnapshotCache::default(), ResponseQueue::default());
-        let mut stream = super::watch(&replica, &snapshots, &responses, &freshness_check, JOINED)
-            .ok()
-            .unwrap();
+        let mut stream = super::watch(
+            &replica,
+            &snapshots,
+            &responses,
+            &freshness_check,
+            JOINED,
+            Arc::default(),
+        )
+        .ok()
+        .unwrap();
         // This entry changes nothing.
         replica.apply(LogId::new(CommittedLeaderId::new(1, 1), 2), None, None);
         stream.next().await;
@@ -655,7 +675,8 @@ mod tests {
             let domains = (0..rows).map(|number| format!("d{number}.example"));
             register_some(&replica, JOINED + 1, domains);
             let snapshot = SnapshotCache::default().take(&replica);
-            let messages = messages(snapshot, ResponseQueue::default()).map(Result::unwrap);
+            let messages =
+                messages(snapshot, ResponseQueue::default(), Arc::default()).map(Result::unwrap);
             let messages: Vec<_> = messages.collect().await;
             let (last, others) = messages.split_last().unwrap();
             assert!(last.snapshot_end && others.iter().all(|message| !message.snapshot_end));
@@ -675,9 +696,16 @@ mod tests {
         register_some(&replica, JOINED + 1, domains);
         let mut watchers = Vec::new();
         for index in JOINED + 2..JOINED + 12 {
-            let mut watcher = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
-                .ok()
-                .unwrap();
+            let mut watcher = super::watch(
+                &replica,
+                &snapshots,
+                &responses,
+                &cut_off(),
+                0,
+                Arc::default(),
+            )
+            .ok()
+            .unwrap();
             assert!(!next(&mut watcher).await.2);
             watchers.push(watcher);
             register_some(&replica, index, [format!("late{index}.example")]);
@@ -703,16 +731,30 @@ mod tests {
         let (snapshots, responses) = (SnapshotCache::default(), ResponseQueue::default());
         let domains = (0..=SNAPSHOT_ROWS).map(|number| format!("d{number}.example"));
         register_some(&replica, JOINED + 1, domains);
-        let mut slow = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
-            .ok()
-            .unwrap();
+        let mut slow = super::watch(
+            &replica,
+            &snapshots,
+            &responses,
+            &cut_off(),
+            0,
+            Arc::default(),
+        )
+        .ok()
+        .unwrap();
         next(&mut slow).await;
         for index in JOINED + 2..JOINED + 3 + MAX_HISTORY_DELTAS as u64 {
             register(&replica, index);
         }
-        let _later = super::watch(&replica, &snapshots, &responses, &cut_off(), 0)
-            .ok()
-            .unwrap();
+        let _later = super::watch(
+            &replica,
+            &snapshots,
+            &responses,
+            &cut_off(),
+            0,
+            Arc::default(),
+        )
+        .ok()
+        .unwrap();
         let ended = slow.next().await.unwrap().unwrap_err();
         assert_eq!(ended.code(), Code::ResourceExhausted);
     }

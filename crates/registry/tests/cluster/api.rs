@@ -67,7 +67,7 @@ async fn contract_a1_any_node_responds_for_the_cluster() {
     let refusal = registry.lookup(nonsense).await.unwrap_err();
     assert_eq!(refusal.code(), Code::InvalidArgument);
 
-    let watch = WatchRequest { from_revision: 0 };
+    let watch = WatchRequest::default();
     let mut watch = registry.watch(watch).await.unwrap().into_inner();
     let first = watch.message().await.unwrap().unwrap();
     assert!(first.snapshot_end);

@@ -335,7 +335,7 @@ mod tests {
             instance: "node1/3".to_owned(),
             policy: "local".to_owned(),
             role: "active".to_owned(),
-            resumptions: 0,
+            ..Component::default()
         };
         ComponentListing {
             revision: 42,
