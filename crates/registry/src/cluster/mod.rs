@@ -30,7 +30,9 @@ pub(crate) use self::member_search::find_moved_members;
 pub(crate) use self::pre_vote::{run_pre_vote, watch_leader};
 pub(crate) use self::quorum::is_sole_voter;
 pub use self::read_coalescer::NoQuorum;
-pub(crate) use self::read_coalescer::{ReadCoalescer, proof_of_leadership, quorum_reads};
+pub(crate) use self::read_coalescer::{
+    MIN_CONFIRM_INTERVAL, ReadCoalescer, proof_of_leadership, quorum_reads,
+};
 pub use self::release::OldRelease;
 pub(crate) use self::release::fail_beside_old_release;
 pub(crate) use self::round_trip::watch_round_trips;

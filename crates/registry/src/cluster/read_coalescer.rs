@@ -13,9 +13,9 @@ use crate::tasks::BackgroundTasks;
 #[error("no cluster quorum")]
 pub struct NoQuorum;
 
-/// Minimum time between two quorum reads. Components that keep sending to unknown domains cost at
-/// most 200 reads per second and node.
-const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
+/// Minimum time between two quorum reads for routing. Components that keep sending to unknown
+/// domains cost at most 200 reads per second and node.
+pub(crate) const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Shares one expensive read among concurrent callers, at a bounded rate. A caller that arrives
 /// during a read waits for the next one, because the running read may predate what the caller has
@@ -45,7 +45,10 @@ impl<T: Clone + Send + 'static> ReadCoalescer<T> {
         tasks.spawn(async move {
             let mut next = Instant::now();
             while let Some(first) = queue.recv().await {
-                sleep_until(next).await;
+                // Even an expired timer can wait for the next millisecond.
+                if next > Instant::now() {
+                    sleep_until(next).await;
+                }
                 next = Instant::now() + min_interval;
                 let mut batch = vec![first];
                 while let Ok(next) = queue.try_recv() {
@@ -76,7 +79,10 @@ impl ReadCoalescer<Result<u64, NoQuorum>> {
 }
 
 /// Quorum reads: each waits until the local table reflects all earlier commits.
-pub(crate) fn quorum_reads(core: &Core) -> ReadCoalescer<Result<u64, NoQuorum>> {
+pub(crate) fn quorum_reads(
+    core: &Core,
+    min_interval: Duration,
+) -> ReadCoalescer<Result<u64, NoQuorum>> {
     let shared = core.clone();
     let read = move || {
         let core = shared.clone();
@@ -87,7 +93,7 @@ pub(crate) fn quorum_reads(core: &Core) -> ReadCoalescer<Result<u64, NoQuorum>> 
                 .map_err(|_: SubmitError| NoQuorum)
         }
     };
-    ReadCoalescer::new(read, MIN_CONFIRM_INTERVAL, &core.tasks)
+    ReadCoalescer::new(read, min_interval, &core.tasks)
 }
 
 /// Read indexes of this node as leader: each confirms its leadership.

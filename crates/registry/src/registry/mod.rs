@@ -135,7 +135,7 @@ impl Registry {
             reconciler,
             claims,
             membership,
-            confirm: cluster::quorum_reads(&core),
+            confirm: cluster::quorum_reads(&core, cluster::MIN_CONFIRM_INTERVAL),
             alive,
             gate,
             registration_time: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
@@ -570,7 +570,8 @@ impl Registry {
         ApiServices {
             registry: RegistryService::new(
                 Arc::clone(&self.core.replica),
-                self.confirm.clone(),
+                // Callers wait for these, so the only bound is one read at a time.
+                cluster::quorum_reads(&self.core, Duration::ZERO),
                 FreshnessCheck::new(self.confirm.clone(), cluster_id, &self.core.tasks),
                 prepare,
             ),
