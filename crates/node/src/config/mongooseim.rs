@@ -23,7 +23,7 @@ pub(super) const SECTIONS: &[&str] = &[
 ];
 
 /// Modules that an operator could expect to protect components.
-const FILTERS: [&str; 2] = ["mod_domain_isolation", "mod_external_filter"];
+const FILTERS: [&str; 3] = ["mod_domain_isolation", "mod_external_filter", "mod_filter"];
 
 const SHOW_HIDDEN: &str = "users_can_see_hidden_services";
 

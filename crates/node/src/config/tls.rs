@@ -465,6 +465,12 @@ pub(super) fn warn_about_server_options(section: &mut Section<'_>, keep_secrets:
             "has no effect: TLS early data can be replayed, so Switchyard never accepts it";
         section.warn_at_key("early_data", message);
     }
+    if section.optional("client_renegotiation", boolean) == Some(true) {
+        let message = "has no effect: Switchyard never renegotiates TLS";
+        section.warn_at_key("client_renegotiation", message);
+    }
+    let why = "every certificate in cacertfile is a trust anchor, also that of an intermediate CA";
+    section.skip(&["partial_chain"], why);
     if keep_secrets {
         let message = "TLS session keys are written to the file in SSLKEYLOGFILE, if set: use this only for debugging";
         section.warn_at_key("keep_secrets", message);

@@ -1,4 +1,4 @@
-//! Files written for MongooseIM 4.0 to 6.8 (contract L1).
+//! Files written for MongooseIM 4.0 to 6.13 (contract L1).
 
 use std::fs;
 
@@ -38,6 +38,17 @@ fn assert_warns(loaded: &Loaded, expected: &str) {
         "no {expected} in {:#?}",
         loaded.warnings
     );
+}
+
+#[test]
+fn contract_l1_the_keys_of_6_12_and_6_13_are_accepted_with_their_differences() {
+    let tls = "tls = {certfile = 'priv/server.pem', verify_mode = 'none', partial_chain = true, client_renegotiation = true}";
+    for listener in ["[[listen.component]]\nport = 1\npassword = 'x'\n", S2S_PORT] {
+        let loaded = load(&format!("[modules.mod_filter]\n{listener}{tls}"));
+        assert_warns(&loaded, "never renegotiates");
+        assert_warns(&loaded, "is a trust anchor");
+        assert_warns(&loaded, "does not restrict components");
+    }
 }
 
 #[test]
