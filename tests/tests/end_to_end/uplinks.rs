@@ -107,6 +107,13 @@ fn contract_u3_no_component_costs_the_others_their_connection() -> Result<()> {
             "<message from='{GATEWAY}' to='{USER}' id='2'><body>{long}</body></message>"
         ))?;
         gateway.receive_error("2", "policy-violation", "modify")?;
+        let crowded = |children: usize| {
+            let inner = "<a/>".repeat(children - 1);
+            format!("<message from='{GATEWAY}' to='{USER}' id='{children}'><x>{inner}<![CDATA[<a/>]]></x></message>")
+        };
+        gateway.send(&(crowded(25_001) + &crowded(25_000)))?;
+        gateway.receive_error("25001", "policy-violation", "modify")?;
+        ensure!(host.receive()?.attribute("id") == "25000");
         gateway.send_message(USER, "after")?;
         ensure!(host.receive()?.body() == "after");
         // A user of the server cannot break the uplink either. Prosody forwards `<xml:x/>` like

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use quick_xml::events::Event;
 use tokio::time::sleep;
 
 use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
@@ -14,6 +15,18 @@ use super::{CloseReason, Delivery, Origin, Outbox, Sender, stanzas_in};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
 use crate::xmpp::Stanza;
+
+/// The number of elements in well-formed `xml`.
+fn elements(xml: &[u8]) -> usize {
+    let (mut reader, mut count) = (quick_xml::Reader::from_reader(xml), 0);
+    loop {
+        match reader.read_event() {
+            Ok(Event::Start(_) | Event::Empty(_)) => count += 1,
+            Ok(Event::Eof) | Err(_) => return count,
+            Ok(_) => {}
+        }
+    }
+}
 
 impl Origin {
     /// The gap between the numbers of consecutive runs. It exceeds the stanza count of any run.
@@ -149,6 +162,20 @@ impl Delivery {
             return None;
         }
         self.take_where(|_, stanza| stanza.span.len() > max_bytes)
+    }
+
+    /// Like [`Self::take_longer`], and also takes the stanzas with more than `max_children`
+    /// elements inside, at any depth.
+    #[must_use]
+    pub fn take_larger(&mut self, max_bytes: usize, max_children: usize) -> Option<Self> {
+        let always_fits = max_bytes.min(max_children * "<a/>".len());
+        if self.bytes.len() <= always_fits {
+            return None;
+        }
+        self.take_where(|bytes, stanza| {
+            let xml = &bytes[stanza.span.start as usize..][..stanza.span.len()];
+            xml.len() > max_bytes || xml.len() > always_fits && elements(xml) > max_children + 1
+        })
     }
 
     /// Removes and returns the stanzas that `select` accepts, if any.

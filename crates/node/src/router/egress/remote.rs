@@ -15,6 +15,9 @@ use crate::stanzas::{canonical_sender, rewrite_addresses};
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::Uplink;
 
+/// Prosody's default `component_max_child_elements`, above which it may end the stream.
+const MAX_UPLINK_CHILDREN: usize = 25_000;
+
 impl Egress {
     pub(super) fn send_to_uplink(
         &self,
@@ -34,7 +37,7 @@ impl Egress {
         }
         rejected.extend(
             delivery
-                .take_longer(uplink.max_stanza_size)
+                .take_larger(uplink.max_stanza_size, MAX_UPLINK_CHILDREN)
                 .map(|long| (long, Undeliverable::RemoteTooLong)),
         );
         self.push(
