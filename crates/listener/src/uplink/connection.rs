@@ -170,7 +170,7 @@ impl HostStream {
         self.is_acknowledged
     }
 
-    /// Makes [`Self::run`] send `probes`. If the server returns them, it is dropped when it stops
+    /// Makes [`Self::exchange`] send `probes`. If the server returns them, it is dropped when it stops
     /// doing so, and the stanzas that it has not confirmed in the end count as unacknowledged.
     #[must_use]
     pub fn probed_by(mut self, probes: &Arc<Probes>) -> Self {
@@ -197,7 +197,7 @@ impl HostStream {
         self
     }
 
-    /// When `trigger` is cancelled, [`Self::run`] closes and flushes the outbox and writes `last`.
+    /// When `trigger` is cancelled, [`Self::exchange`] closes and flushes the outbox and writes `last`.
     /// The stream then stays open for reading, so that the server has a route until another
     /// connection replaces this one.
     #[must_use]
