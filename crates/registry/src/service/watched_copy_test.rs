@@ -25,7 +25,7 @@ use crate::{
 };
 
 const CLUSTER: u64 = 7;
-const DOMAINS: [&str; 4] = ["a.one", "b.one", "a", "lease/a.one"];
+const DOMAINS: [&str; 4] = ["a.one", "a.two", "a", "lease/a.one"];
 
 type Rows = BTreeMap<(String, bool, String, u64), pb::Component>;
 
@@ -48,7 +48,11 @@ fn command(random: &mut StdRng, replica: &Replica, index: u64) -> TableCommand {
             name: format!("n{}", node.0),
             address: String::new(),
             boot: index,
-            hosts: [DomainKey::prepared(*["one", "two"].choose(random).unwrap())].into(),
+            hosts: (["one", "two"]
+                .into_iter()
+                .filter(|_| random.gen_ratio(2, 3)))
+            .map(DomainKey::prepared)
+            .collect(),
             secret: Default::default(),
             version: ClusterVersion::CURRENT,
         };

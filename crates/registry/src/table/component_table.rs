@@ -322,11 +322,27 @@ impl RegistryTable {
             .map(|(name, row)| (name.clone(), *row))
     }
 
+    /// [`Self::oldest`] for each name that overlaps `name` under `hosts`. A prefix can have kept
+    /// the standbys of several domains waiting.
+    fn oldest_at(&self, name: &Name, hosts: &ServedHosts) -> Vec<(Name, ComponentRow)> {
+        let mut rows = Vec::from_iter(self.holders(name).iter().map(|row| (name.clone(), row)));
+        for domain in name.domains(&**hosts) {
+            rows.extend(self.instances(&domain));
+        }
+        // Only the overlaps of a prefix depend on the node.
+        let rivals = rows.into_iter().map(|(name, row)| {
+            let node = name.is_subdomain.then_some(row.node);
+            ((name, node), row.node)
+        });
+        let rivals = BTreeMap::from_iter(rivals).into_iter();
+        Vec::from_iter(rivals.filter_map(|((name, _), node)| self.oldest(&name, node)))
+    }
+
     /// Repeats the rows that the changes from index `start` on affect: a promoted standby, and a
     /// remaining instance on the same node. Watchers that keep one row per name and node need the
     /// latter.
     pub(super) fn repeat_affected(&self, delta: &mut Delta, start: usize) {
-        let mut affected = BTreeMap::new();
+        let (mut affected, mut vacated) = (BTreeMap::new(), BTreeMap::new());
         for change in &delta.changes[start..] {
             let (TableChange::Removed(row) | TableChange::Updated(row) | TableChange::Awaited(row)) =
                 change
@@ -343,14 +359,14 @@ impl RegistryTable {
             let sibling = self.rows_on(name, *node).last();
             let sibling = sibling
                 .filter(|it| it.id != *id && (placement.shares_node || it.placement.shares_node));
-            let active = (placement.policy == Policy::Standby).then(|| self.oldest(name, *node));
-            for (name, row) in sibling
-                .map(|it| (name.clone(), *it))
-                .into_iter()
-                .chain(active.flatten())
-            {
-                affected.insert((name, row.key()), row);
+            affected.extend(sibling.map(|it| ((name.clone(), it.key()), *it)));
+            if placement.policy == Policy::Standby {
+                vacated.insert((name, *node), &row.hosts);
             }
+        }
+        for ((name, _), hosts) in vacated {
+            let active = self.oldest_at(name, hosts).into_iter();
+            affected.extend(active.map(|(name, row)| ((name, row.key()), row)));
         }
         let rows = affected
             .iter()
