@@ -269,7 +269,9 @@ impl<'a> Incident<'a> {
             let is_awaited = stanza.arrival.is_none() && !may_be_lost;
             if !may_bounce && !may_be_lost {
                 fail("bounced");
-            } else if is_awaited && *first > self.due().max(self.start + LEASE_END) + SECOND {
+            } else if is_awaited
+                && *first > self.due().max(self.start + LEASE_END).max(stanza.at) + SECOND
+            {
                 fail("bounced late");
             }
             if stanza.bounces.iter().any(|it| !it.2.starts_with(ERROR)) {
