@@ -82,6 +82,16 @@ impl Budget {
 
 const BATCH_STANZAS: usize = 256;
 const SMALL_BATCH_STANZAS: usize = 16;
+/// How many senders have a turn at once.
+pub(crate) const TURNS: usize = 16;
+/// A turn ends after this time, even if its sender is blocked.
+pub(crate) const TURN_LENGTH: Duration = Duration::from_millis(5);
+/// A burst of less than this needs no turn.
+pub(crate) const FREE_BYTES: usize = KIB;
+/// Each completed burst puts its sender this much further ahead of the bursts that begin later.
+pub(crate) const HEAD_START: Duration = Duration::from_secs(1);
+/// Socket buffers take a burst or two even if the receiver does not read, so more than that counts.
+pub(crate) const MAX_HEAD_START: Duration = HEAD_START.saturating_mul(4);
 /// A stanza is *long* if it is incomplete after this many bytes.
 pub(crate) const LONG_STANZA: usize = 4 * KIB;
 pub(crate) const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,6 +111,13 @@ impl Budget {
             true => SMALL_BATCH_STANZAS,
             false => BATCH_STANZAS,
         }
+    }
+
+    /// Rule 5, turns: only a few senders continue their bursts at a time. If thousands took their
+    /// small steps in rotation, each step of a healthy one would wait for all that will stall.
+    #[inline]
+    pub(crate) fn needs_turn(self, burst: usize) -> bool {
+        burst >= FREE_BYTES && self.is_short()
     }
 
     /// Rule 6, long stanzas: a sender that rule 16 would block waits before it reads the rest.

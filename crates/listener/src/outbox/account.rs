@@ -1,13 +1,14 @@
 //! Counts the shares and loans of the node's memory budget, and wakes those who wait for memory.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::turns::Turns;
 use crate::flow::Budget;
 
 /// A share reports smaller changes late, so that single stanzas do not touch the shared counter.
@@ -32,6 +33,7 @@ pub struct OutboxAccount {
     /// A waiter can continue once less than this is held. 0 if nobody has waited since `freed`.
     wake_below: AtomicUsize,
     freed: Notify,
+    pub(crate) turns: LazyLock<Arc<Turns>>,
 }
 
 /// Counts as an open connection of an [`OutboxAccount`] until it is dropped.
@@ -84,6 +86,7 @@ impl OutboxAccount {
             connections: AtomicUsize::new(0),
             wake_below: AtomicUsize::new(0),
             freed: Notify::const_new(),
+            turns: LazyLock::new(Arc::default),
         }
     }
 

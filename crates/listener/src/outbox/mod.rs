@@ -10,6 +10,7 @@
 //! | how far a resumable sender is acknowledged | its [`Outbox`] | `fence.rs` |
 //! | what a component has on the server behind its uplinks | its [`Outbox`] | `server_state.rs` |
 //! | the memory budget | [`OutboxAccount`], one per node | `account.rs` |
+//! | the order in which senders continue while that is short | [`Burst`], one per reader | `turns.rs` |
 //!
 //! Does no I/O: `wire` writes the stanzas and supplies the acknowledgements. Calls `flow`, `meter`,
 //! `settings` and `xmpp`. Start at [`Outbox`] below.
@@ -27,6 +28,7 @@ mod ledger;
 mod queue;
 mod receipt;
 mod server_state;
+mod turns;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -54,6 +56,7 @@ pub use queue::PushError;
 pub use receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 pub(crate) use server_state::GAP_TEXT;
 pub use server_state::UplinkEpochs;
+pub(crate) use turns::Burst;
 
 /// The bounded queue between all senders to one connection and its single writer.
 ///

@@ -24,7 +24,7 @@ use super::shaper::Shaper;
 use super::transport::{ReadHalf, has_input, has_peer_closed, is_reset};
 use crate::guard::{FairShare, is_turn_over};
 use crate::meter::BlockReason;
-use crate::outbox::{Outbox, Share};
+use crate::outbox::{Burst, Outbox, Share};
 use crate::port::ListenerMetrics;
 use crate::xmpp::xml::{Framer, Outcome, Skipper, StreamHeader, XmlError, XmlErrorKind};
 use crate::xmpp::{Stanza, StreamCondition, StreamError};
@@ -46,6 +46,7 @@ pub(crate) struct Reader<H> {
     pub(crate) shaper: Shaper,
     pub(crate) handler: H,
     partial: PartialStanza,
+    burst: Burst,
     /// The memory for input that is not routed yet.
     share: Share,
     /// The connection's own outbox. Reading pauses while it is full of replies.
@@ -94,6 +95,7 @@ impl<H: StreamHandler> Reader<H> {
             shaper,
             handler,
             partial: PartialStanza::default(),
+            burst: Burst::new(),
             share: Share::new(Arc::clone(outbox.account())),
             outbox,
             metrics,
@@ -150,6 +152,8 @@ impl<H: StreamHandler> Reader<H> {
     /// Like [`Self::run`], by reference.
     pub(crate) async fn read(&mut self, stop: &CancellationToken) -> ReadEnd {
         let end = self.read_all(stop).await;
+        // A closing stream is read in short runs, until one of them reads nothing.
+        self.burst.end(true);
         if let ReadEnd::Xml(error) = &end {
             self.note_fatal(error);
             self.route_rewritten().await;
@@ -227,6 +231,10 @@ impl<H: StreamHandler> Reader<H> {
         let mut stopped = pin!(stop.cancelled());
         loop {
             self.outbox.set_reader_busy(true);
+            if self.needs_turn() {
+                self.handler.session().flush().await;
+                Box::pin(stop.run_until_cancelled(self.wait_for_turn())).await;
+            }
             if self.handler.note_input() && is_reset(&self.socket) {
                 return ReadEnd::Lost(io::ErrorKind::ConnectionReset.into());
             }
@@ -338,6 +346,7 @@ impl<H: StreamHandler> Reader<H> {
         let idle = poll_fn(|_| {
             self.outbox.set_reader_busy(false);
             self.handler.note_idle();
+            self.burst.end(is_between_stanzas);
             Poll::Pending
         });
         let read = tokio::select! {
@@ -367,6 +376,7 @@ impl<H: StreamHandler> Reader<H> {
                 ListenerMetrics::add(&self.metrics.bytes_in, read as u64);
                 self.bytes_read += read as u64;
                 self.outbox.meter().line.count_read(read);
+                self.burst.note_read(read);
                 self.shaper.charge(read);
                 ControlFlow::Continue(())
             }
