@@ -1,24 +1,29 @@
 //! A client for a node's gRPC API.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
 use switchyard_registry::registry_api::registry_client::RegistryClient;
-use switchyard_registry::registry_api::{Component, ListRequest, LookupRequest};
+use switchyard_registry::registry_api::{Component, ListRequest, LookupRequest, LookupResponse};
 use switchyard_tests::Node;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{crowd, usage};
 
 #[derive(Debug, Clone)]
-pub(crate) struct Api(RegistryClient<Channel>);
+pub(crate) struct Api(pub(crate) RegistryClient<Channel>);
 
 /// The maximum page size of a list request.
 const PAGE: u32 = 10_000;
 
 impl Api {
     pub(crate) async fn connect(node: &Node) -> Result<Self> {
-        let endpoint = Endpoint::try_from(format!("http://{}", node.config().api))?;
+        Self::at(node.config().api).await
+    }
+
+    pub(crate) async fn at(address: SocketAddr) -> Result<Self> {
+        let endpoint = Endpoint::try_from(format!("http://{address}"))?;
         let client = RegistryClient::new(endpoint.connect().await?);
         Ok(Self(client.max_decoding_message_size(usize::MAX)))
     }
@@ -47,18 +52,20 @@ impl Api {
 
     /// Whether `domain` is registered.
     pub(crate) async fn has(&mut self, domain: String) -> Result<bool> {
+        Ok(!self.lookup(domain, false).await?.components.is_empty())
+    }
+
+    pub(crate) async fn lookup(
+        &mut self,
+        domain: String,
+        linearizable: bool,
+    ) -> Result<LookupResponse> {
         let request = LookupRequest {
             domain,
-            linearizable: false,
+            linearizable,
             ..LookupRequest::default()
         };
-        Ok(!self
-            .0
-            .lookup(request)
-            .await?
-            .into_inner()
-            .components
-            .is_empty())
+        Ok(self.0.lookup(request).await?.into_inner())
     }
 
     /// The mean CPU time per lookup in the node's `process`, over `count` lookups of components

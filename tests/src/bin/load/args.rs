@@ -54,7 +54,7 @@ pub(crate) struct Load {
     /// Measure pairs through a relay that checks nothing instead of Switchyard.
     #[arg(long, conflicts_with_all = ["Mode", "server", "nodes", "listener_key"])]
     pub(crate) relay: bool,
-    /// Print the result as JSON, with pairs, --room, --gateway, --idle, --storm and --copies.
+    /// Print the result as JSON, with pairs, --room, --gateway, --idle, --storm, --copies and --registry.
     #[arg(long, conflicts_with_all = NOT_ROUTING)]
     pub(crate) json: bool,
     /// Count the servers' system calls with `perf`, which adds to their CPU time.
@@ -91,6 +91,9 @@ pub(crate) struct Load {
     /// password of the tests, and the id of its process.
     #[arg(long, value_name = "HOST:PORT,PID", value_parser = server)]
     pub(crate) server: Option<Server>,
+    /// Measure this etcd program instead of Switchyard, with --registry.
+    #[arg(long, value_name = "PROGRAM", requires = "registry")]
+    pub(crate) etcd: Option<PathBuf>,
     /// Where the server of `toN.peer.example` listens, with --remote.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     pub(crate) peer: SocketAddr,
@@ -164,6 +167,9 @@ pub(crate) struct Mode {
     /// Form a cluster of that many nodes: three voters, the others learners.
     #[arg(long, value_name = "NODES")]
     pub(crate) members: Option<usize>,
+    /// Query, log in and watch at a follower of three nodes with that many components. Prints JSON.
+    #[arg(long, value_name = "COMPONENTS")]
+    pub(crate) registry: Option<usize>,
     /// Send to users of another server, over s2s with TLS, which takes and counts what it gets.
     #[arg(long)]
     pub(crate) remote: bool,

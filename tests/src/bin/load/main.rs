@@ -18,6 +18,7 @@
 //! target/release/load --copies 1000               # instances of one name
 //! target/release/load --growth 100000             # a large table
 //! target/release/load --idle 1000 --with uplink   # what idle domains add to the cost of other work
+//! target/release/load --registry 10000            # queries, logins and watches
 //! target/release/load --members 30                # a large cluster
 //! target/release/load --remote                    # to users of another server, by s2s with TLS
 //! target/release/load --remotes 10000             # streams to that many other servers
@@ -43,6 +44,7 @@ mod pair;
 mod peer;
 mod pinning;
 mod quantiles;
+mod registry;
 mod remote;
 mod routing;
 mod stanzas;
@@ -106,6 +108,8 @@ fn measure(load: &Load, runtime: &Runtime) -> Result<()> {
         members::measure(load, nodes, runtime)
     } else if let Some(joins) = mode.gateway {
         routing::gateway::measure(load, joins, runtime)
+    } else if let Some(size) = mode.registry {
+        registry::measure(load, size, runtime)
     } else if mode.remote {
         remote::measure_stanzas(load, runtime)
     } else if let Some(count) = mode.remotes {
