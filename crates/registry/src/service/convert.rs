@@ -10,8 +10,8 @@ use crate::{InstanceRole, Policy};
 pub(crate) fn component(row: &FullRow) -> Option<pb::Component> {
     let registration = &row.registration;
     registration.name.domain.is_domain().then(|| pb::Component {
-        domain: registration.name.domain.to_string(),
-        node: row.node_name.to_string(),
+        domain: registration.name.domain.as_str().to_owned(),
+        node: (*row.node_name).to_owned(),
         incarnation: registration.incarnation.0,
         is_subdomain: registration.name.is_subdomain,
         hidden: registration.hidden,
@@ -19,8 +19,8 @@ pub(crate) fn component(row: &FullRow) -> Option<pb::Component> {
         node_id: registration.node.0,
         exclusive: registration.exclusive,
         instance: row.instance.clone(),
-        policy: registration.placement.policy.to_string(),
-        role: row.role.to_string(),
+        policy: <&str>::from(registration.placement.policy).to_owned(),
+        role: <&str>::from(row.role).to_owned(),
         resumptions: row.record.map_or(0, |it| it.resumptions),
         balance: balance(registration.placement.policy).into(),
         instance_role: instance_role(row.role).into(),

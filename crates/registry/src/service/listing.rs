@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use prost::Message;
 use tonic::Status;
@@ -99,7 +100,7 @@ impl ListQuery {
         let awaited = table
             .absent
             .all_awaited()
-            .filter(|(name, _)| **name >= start && name.domain.is_domain());
+            .filter(|(name, _)| **name >= start);
         let awaited = awaited.map(|(name, it)| (name.clone(), it));
         self.add_all(table, table.components_from(&start), awaited, page)
     }
@@ -137,14 +138,20 @@ impl ListQuery {
         if !self.filter.matches_name(name) {
             return ControlFlow::Continue(());
         }
-        for (node, row, awaited) in sorted_by_node(table, rows, awaited) {
+        let mut sole = rows.iter().map(|row| (node_name(table, row), row, None));
+        let sole = sole
+            .next()
+            .filter(|_| rows.len() == 1 && awaited.is_empty());
+        let several = sole.is_none().then(|| sorted_by_node(table, rows, awaited));
+        for (node, row, awaited) in sole.into_iter().chain(several.into_iter().flatten()) {
             if self.is_seen(name, node, row) || !self.filter.matches_row(node, row.hidden) {
                 continue;
             }
             if page.components.len() == self.page_size || page.bytes >= MAX_PAGE_BYTES {
-                page.next = page.last.take().map(|last| PageCursor {
-                    id: last.id.filter(|_| last.name == *name && last.node == node),
-                    ..last
+                page.next = page.last.take().map(|(last, last_node, id)| PageCursor {
+                    id: Some(id).filter(|_| last == *name && *last_node == *node),
+                    name: last,
+                    node: last_node.to_string(),
                 });
                 return ControlFlow::Break(());
             }
@@ -157,11 +164,7 @@ impl ListQuery {
             };
             page.bytes += component.encoded_len();
             list.push(component);
-            page.last = Some(PageCursor {
-                name: name.clone(),
-                node: node.to_owned(),
-                id: Some(row.id.0),
-            });
+            page.last = Some((full.registration.name, full.node_name, row.id.0));
         }
         ControlFlow::Continue(())
     }
@@ -201,7 +204,8 @@ struct ListPage {
     awaited: Vec<pb::Component>,
     /// The encoded size of both lists.
     bytes: usize,
-    last: Option<PageCursor>,
+    /// The name, the node and the id of the last row.
+    last: Option<(Name, Arc<str>, u64)>,
     next: Option<PageCursor>,
 }
 
@@ -239,6 +243,11 @@ impl PageCursor {
     }
 }
 
+/// The last node of an awaited instance may have been removed.
+fn node_name<'a>(table: &'a RegistryTable, row: &ComponentRow) -> &'a str {
+    table.node(row.node).map_or("", |it| &it.name)
+}
+
 /// The connected and the awaited instances of a name, by the names of their nodes.
 fn sorted_by_node<'a>(
     table: &'a RegistryTable,
@@ -247,10 +256,8 @@ fn sorted_by_node<'a>(
 ) -> Vec<(&'a str, &'a ComponentRow, Option<&'a AwaitedInstance>)> {
     let connected = rows.iter().map(|row| (row, None));
     let all = connected.chain(awaited.iter().map(|it| (&it.row, Some(*it))));
-    // The last node of an awaited instance may have been removed.
-    let node = |row: &ComponentRow| table.node(row.node).map_or("", |it| &*it.name);
     let mut named: Vec<_> = all
-        .map(|(row, awaited)| (node(row), row, awaited))
+        .map(|(row, awaited)| (node_name(table, row), row, awaited))
         .collect();
     named.sort_by_key(|(node, row, _)| (*node, row.id));
     named
