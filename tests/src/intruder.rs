@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
+use self::api::calls_client::CallsClient;
 use self::api::event_copies_client::EventCopiesClient;
 use self::api::history_client::HistoryClient;
 use self::api::joins_client::JoinsClient;
@@ -49,7 +50,10 @@ pub(crate) mod api {
 
 /// The calls on the peer port. `Hello` is open to any certificate, so it counts as refused if its
 /// response omits the membership.
-pub const CALLS: [&str; 34] = [
+pub const CALLS: [&str; 37] = [
+    "StreamAppendEntries",
+    "StreamPropose",
+    "StreamReadIndex",
     "AppendEntries",
     "Vote",
     "InstallSnapshot",
@@ -359,8 +363,9 @@ impl ForgedIdentity {
     async fn call(&self, channel: Channel, call: &str) -> Result<(), Status> {
         let mut raft = RaftClient::new(channel.clone());
         let mut members = MembershipClient::new(channel.clone());
-        let header = self.header();
-        match call {
+        let mut calls = CallsClient::new(channel.clone());
+        let (header, is_unary) = (self.header(), !call.starts_with("Stream"));
+        match call.trim_start_matches("Stream") {
             "AppendEntries" => {
                 // No previous entry, so that the state of the log does not matter.
                 let request = api::AppendEntriesRequest {
@@ -371,7 +376,13 @@ impl ForgedIdentity {
                     committed: None,
                     acknowledged: 0,
                 };
-                raft.append_entries(request).await.map(drop)
+                match is_unary {
+                    true => raft.append_entries(request).await.map(drop),
+                    false => calls
+                        .stream_append_entries(tokio_stream::once(request))
+                        .await
+                        .map(drop),
+                }
             }
             "Vote" => {
                 let request = api::VoteRequest {
@@ -415,11 +426,23 @@ impl ForgedIdentity {
             "Propose" => {
                 let batch = Some(self.removal());
                 let request = api::ProposeRequest { header, batch };
-                members.propose(request).await.map(drop)
+                match is_unary {
+                    true => members.propose(request).await.map(drop),
+                    false => calls
+                        .stream_propose(tokio_stream::once(request))
+                        .await
+                        .map(drop),
+                }
             }
             "ReadIndex" => {
-                let request = api::ReadIndexRequest { header };
-                members.read_index(request).await.map(drop)
+                let request = api::ReadIndexRequest { header, vote: None };
+                match is_unary {
+                    true => members.read_index(request).await.map(drop),
+                    false => calls
+                        .stream_read_index(tokio_stream::once(request))
+                        .await
+                        .map(drop),
+                }
             }
             "Fetch" => {
                 let request = api::FetchRequest { header, applied: 0 };

@@ -136,7 +136,7 @@ impl Claim {
 }
 
 /// The rule that selects an instance for a stanza. All instances of a name have the same one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, strum::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum Policy {
     /// The routing modules decide. By default they prefer the node where the stanza enters.
@@ -172,7 +172,7 @@ pub struct Rank {
 }
 
 /// Whether an instance takes new traffic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum InstanceRole {
     /// It takes traffic according to its policy.

@@ -24,7 +24,8 @@ use crate::raft::disk::{
 };
 use crate::raft::runtime::with_seed;
 use crate::raft::wire::{
-    Addresses, ChannelKind, Channels, Clearance, Network, NodeIdentity, Permission, Reachability,
+    Addresses, CallStreams, ChannelKind, Channels, Clearance, Network, NodeIdentity, Permission,
+    Reachability,
 };
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
@@ -50,6 +51,8 @@ pub(crate) struct Core {
     /// Held shared by each write to the log, and exclusively during a leadership transfer.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) channels: Arc<Channels>,
+    pub(super) proposals: Arc<CallStreams<pb::ProposeRequest>>,
+    pub(super) reads: Arc<CallStreams<pb::ReadIndexRequest>>,
     pub(crate) store: LogStore,
     pub(super) machine: StateMachine,
     pub(crate) quorum: Quorum,
@@ -251,15 +254,24 @@ impl Core {
         name: Option<String>,
         address: &str,
     ) -> Result<MembershipClient<Channel>, Status> {
+        Ok(MembershipClient::new(
+            self.channel_named(id, name, address)?,
+        ))
+    }
+
+    pub(super) fn channel_named(
+        &self,
+        id: u64,
+        name: Option<String>,
+        address: &str,
+    ) -> Result<Channel, Status> {
         if name.is_none() && self.config.dialer.proves_names() {
             // Without a name to verify, any certificate would be accepted.
             let reason = format!("the name of node {id} is not known yet");
             return Err(Status::unavailable(reason));
         }
-        self.client(PeerAddress {
-            address: address.to_owned(),
-            name,
-        })
+        let address = address.to_owned();
+        self.channel(PeerAddress { address, name }, ChannelKind::Control)
     }
 
     /// A node's name, from the replica or the leader hint.
@@ -456,6 +468,8 @@ impl Core {
             raft,
             writes: Arc::default(),
             channels,
+            proposals: Arc::default(),
+            reads: Arc::default(),
             store,
             machine,
             hint: Arc::default(),

@@ -1,5 +1,6 @@
 //! Requests to the leader, local or remote, with retries: log writes and read indexes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,8 +10,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::core::{Core, Leader, not_the_leader, write_status};
+use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
+use crate::raft::wire::Permission;
+use crate::raft::{LogId, Vote};
 use crate::table::CommandBatch;
 use crate::timers::QUORUM_ROUND_TIMEOUT;
 
@@ -65,13 +69,24 @@ impl Core {
         E: From<Status>,
         F: Future<Output = Result<T, Status>>,
     {
+        let remote = |channel, header| remote(MembershipClient::new(channel), header);
+        self.ask_leader(limit, local, remote).await
+    }
+
+    /// Like [`Self::call_leader`], with the connection in place of a client.
+    async fn ask_leader<T, E: From<Status>, F: Future<Output = Result<T, Status>>>(
+        &self,
+        limit: Duration,
+        local: impl Future<Output = Result<T, E>>,
+        remote: impl FnOnce(Channel, pb::Header) -> F,
+    ) -> Result<T, E> {
         let (id, address) = match self.leader() {
             None => return Err(Status::unavailable("no leader is known").into()),
             Some(Leader::Me) => return local.await,
             Some(Leader::Other { id, address }) => (id, address),
         };
-        let client = self.client_named(id, self.name_of(id), &address)?;
-        match timeout(limit, remote(client, self.identity.header(id))).await {
+        let channel = self.channel_named(id, self.name_of(id), &address)?;
+        match timeout(limit, remote(channel, self.identity.header(id))).await {
             Ok(response) => Ok(response?),
             Err(_) => Err(Status::deadline_exceeded("the leader does not answer").into()),
         }
@@ -97,7 +112,7 @@ impl Core {
             }
             // An attempt with a hint survives a lost quorum, because peers report a leader.
             let hinted = self.hint.lock().as_ref().map(|hint| hint.id);
-            let leader = self.raft.metrics().borrow().current_leader;
+            let leader = self.raft.server_metrics().borrow().current_leader;
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt(remaining.min(QUORUM_ROUND_TIMEOUT)) => outcome,
@@ -121,7 +136,7 @@ impl Core {
 
     /// Ready when this node knows of a leader other than `leader`.
     pub(crate) async fn until_replaced(&self, leader: Option<u64>) {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.raft.server_metrics();
         let replaced = metrics.wait_for(|metrics| {
             metrics.current_leader.is_some() && metrics.current_leader != leader
         });
@@ -149,12 +164,13 @@ impl Core {
 
     async fn propose(&self, batch: &CommandBatch, limit: Duration) -> Result<u64, RequestFailure> {
         let local = self.propose_local(batch, limit);
-        self.call_leader(limit, local, |mut client, header| async move {
+        self.ask_leader(limit, local, |channel, header| async move {
             let request = pb::ProposeRequest {
                 header: Some(header),
                 batch: Some(batch.into()),
             };
-            Ok(client.propose(request).await?.into_inner().index)
+            let response = self.proposals.call(header.to, channel, request).await?;
+            Ok(response.into_inner().index)
         })
         .await
     }
@@ -205,12 +221,44 @@ impl Core {
         };
         match confirmed {
             Err(_) => Err(Status::unavailable("no cluster quorum")),
-            Ok(Ok(log_id)) => Ok(log_id.map_or(0, |log_id| log_id.index)),
+            Ok(Ok(log_id)) => Ok(self.index_to_read(log_id)),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
                 Err(not_the_leader())
             }
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
         }
+    }
+
+    /// Like [`Self::read_index_local`] without a heartbeat, for a read of `follower`, which has held
+    /// `vote` since the read began. If the two nodes are a quorum and this one still leads with that
+    /// vote, nobody else was elected before the read. `None` otherwise.
+    pub(crate) async fn read_index_with(&self, follower: NodeId, vote: Vote) -> Option<u64> {
+        let own = self.id().0;
+        let committed = self.raft.with_raft_state(move |state| {
+            let is_majority = |voters: &BTreeSet<u64>| {
+                let witnesses = voters.iter().filter(|id| [own, follower.0].contains(id));
+                2 * witnesses.count() > voters.len()
+            };
+            let membership = state.membership_state.effective().membership();
+            let leads = state.server_state.is_leader() && *state.vote_ref() == vote;
+            let is_quorum = membership.get_joint_config().iter().all(is_majority);
+            // Until a leader has committed an entry of its own, it does not know what is committed.
+            let is_own = |entry: &LogId| entry.leader_id.term == vote.leader_id.term;
+            state
+                .committed
+                .filter(|it| leads && is_quorum && is_own(it))
+        });
+        tokio::select! {
+            biased;
+            () = self.store.stall.until(self.config.timings.election_min) => None,
+            committed = committed => Some(self.index_to_read(Some(committed.ok()??))),
+        }
+    }
+
+    /// A restarted leader can continue its term, with a commit index that lags behind its log.
+    fn index_to_read(&self, committed: Option<LogId>) -> u64 {
+        let log_id = committed.max(self.store.opened_at);
+        log_id.map_or(0, |log_id| log_id.index)
     }
 
     /// Gets the leader's [`Self::read_index_local`], and waits until this node has applied the log
@@ -229,9 +277,13 @@ impl Core {
 
     async fn try_read_index(&self, limit: Duration) -> Result<u64, Status> {
         let local = self.read_index_local(limit);
-        self.call_leader(limit, local, |mut client, header| async move {
-            let header = Some(header);
-            let response = client.read_index(pb::ReadIndexRequest { header }).await?;
+        self.ask_leader(limit, local, |channel, header| async move {
+            let may_vote = self.clearance.has(Permission::Respond);
+            let request = pb::ReadIndexRequest {
+                header: Some(header),
+                vote: self.store.vote().filter(|_| may_vote).map(Into::into),
+            };
+            let response = self.reads.call(header.to, channel, request).await?;
             Ok(response.into_inner().index)
         })
         .await

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use openraft::RaftMetrics;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ pub(crate) async fn log_events(core: Core, mut alive: watch::Receiver<Option<Inc
     let Ok(Some(incarnation)) = alive.wait_for(Option::is_some).await.map(|alive| *alive) else {
         return;
     };
-    let mut metrics = core.raft.metrics();
+    let mut metrics = core.raft.server_metrics();
     let mut quorum = core.quorum.subscribe();
     let (joined, mut deltas) = core.replica.read_and_subscribe(joined_nodes);
     let first = view(&core, &metrics.borrow_and_update());
@@ -52,7 +52,7 @@ pub(super) fn joined_nodes(state: &ReplicaState) -> BTreeSet<NodeId> {
     joined.map(|(id, _)| id).collect()
 }
 
-fn view(core: &Core, metrics: &RaftMetrics<u64, RaftMember>) -> LoggedMembership {
+fn view(core: &Core, metrics: &RaftServerMetrics<u64, RaftMember>) -> LoggedMembership {
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let is_silent = |id: &NodeId| *id != core.id() && core.peers.is_unreachable(id.0);
@@ -64,7 +64,7 @@ fn view(core: &Core, metrics: &RaftMetrics<u64, RaftMember>) -> LoggedMembership
             .collect(),
         silent: voters.iter().copied().filter(is_silent).collect(),
         voters,
-        leader: leader.map(|leader| (leader, metrics.current_term)),
+        leader: leader.map(|leader| (leader, metrics.vote.leader_id.term)),
         is_quorum_lost: core.quorum.is_lost(),
     }
 }

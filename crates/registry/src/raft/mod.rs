@@ -17,8 +17,6 @@ pub(crate) use self::codec::InvalidMessage;
 #[cfg(test)]
 pub(crate) use self::replica::{MAX_HISTORY_CHANGES, MAX_HISTORY_DELTAS};
 pub(crate) use self::replica::{OutOfRange, Replica, ReplicaState};
-#[cfg(test)]
-pub(crate) use type_config::LogId;
 pub(crate) use type_config::{
-    LogEntry, Raft, RaftMember, RaftMembership, RaftSnapshot, StoredMembership, Vote,
+    LogEntry, LogId, Raft, RaftMember, RaftMembership, RaftSnapshot, StoredMembership, Vote,
 };

@@ -262,6 +262,9 @@ impl Registry {
     }
 
     async fn raft_failed(&self) -> String {
+        // These close with Raft too, and do not wake this task for each entry.
+        let mut rare = self.core.raft.server_metrics();
+        while rare.changed().await.is_ok() {}
         match wait_for_raft_exit(self.core.raft.metrics()).await {
             Fatal::Stopped => std::future::pending().await,
             Fatal::StorageError(error) => self.core.storage_failure(error),

@@ -104,3 +104,25 @@ async fn contract_a1_any_node_responds_for_the_cluster() {
     server.stop().await;
     Node::leave_all(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_and_its_leader_confirm_no_read_unless_they_are_a_quorum() {
+    let plan = Plan::new(5).await;
+    let mut nodes = plan.start_all().await;
+    let leader = nodes.remove(Node::leader_of(&nodes).await);
+    let follower = nodes.remove(0);
+    let (channel, server) = api(&follower).await;
+    let mut registry = RegistryClient::new(channel);
+    let lookup = LookupRequest {
+        domain: "a.example".to_owned(),
+        linearizable: true,
+        ..LookupRequest::default()
+    };
+    registry.lookup(lookup.clone()).await.unwrap();
+
+    futures::future::join_all(nodes.into_iter().map(Node::kill)).await;
+    let refusal = registry.lookup(lookup).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    server.stop().await;
+    tokio::join!(leader.kill(), follower.kill());
+}

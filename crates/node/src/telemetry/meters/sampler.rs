@@ -187,10 +187,11 @@ impl Meters {
         self.sinks.delivery_times.clone()
     }
 
-    /// Returns the statistics of all open connections.
-    pub(crate) fn connection_stats(&self) -> Vec<ConnectionStats> {
+    /// Returns the statistics of all open connections, or of those with this `name`.
+    pub(crate) fn connection_stats(&self, name: Option<&str>) -> Vec<ConnectionStats> {
         self.connections()
             .iter()
+            .filter(|it| name.is_none_or(|name| name.eq_ignore_ascii_case(&it.observer.name)))
             .filter_map(MeteredConnection::stats)
             .collect()
     }
@@ -310,7 +311,7 @@ impl Meters {
     }
 
     fn unfit_by_domain(&self) -> BTreeMap<String, u64> {
-        let registered = self.connection_stats().into_iter();
+        let registered = self.connection_stats(None).into_iter();
         let registered = registered.filter(|it| it.meter.unfitness().is_some());
         let others = self.unfit_connectors().into_iter();
         let names = registered.map(|it| it.observer.name.to_string());
@@ -322,7 +323,7 @@ impl Meters {
     }
 
     fn by_component(&self) -> [GaugeValues; BY_COMPONENT.len()] {
-        let mut components = self.connection_stats();
+        let mut components = self.connection_stats(None);
         components.retain(|it| it.observer.kind == ConnectionKind::Component);
         BY_COMPONENT.map(|(_, _, read)| largest(&components, read))
     }

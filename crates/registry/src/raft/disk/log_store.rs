@@ -1,5 +1,6 @@
 //! Implements openraft's log storage on a dedicated thread.
 
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::fs::File;
 use std::ops::{Bound, RangeBounds};
@@ -12,6 +13,7 @@ use std::{io, thread};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -35,6 +37,12 @@ pub(crate) struct LogStore {
     jobs: JobRunner,
     /// Raft's latest commit index, for readers that must not wait for the disk.
     committed: Arc<AtomicU64>,
+    /// Raft's latest vote. It is set before any other node can learn of that vote.
+    vote: Arc<Mutex<Option<Vote>>>,
+    /// The last entries on the disk. Raft reads each again at once, to replicate and to apply it.
+    tail: Arc<Mutex<VecDeque<LogEntry>>>,
+    /// Where the log ended when it was opened.
+    pub(crate) opened_at: Option<LogId>,
     /// Duration of each append in seconds, including its fsync.
     pub(crate) fsync_time: Histogram,
     pub(crate) stall: DiskStall,
@@ -67,6 +75,7 @@ struct Ended;
 
 /// How long the committed index may lag on disk while nothing else is written.
 const FLUSH_DELAY: Duration = Duration::from_millis(100);
+const TAIL_ENTRIES: usize = 8;
 
 impl LogStore {
     /// Starts the storage thread. It exits and releases `lock` when the store is closed or the last
@@ -110,6 +119,9 @@ impl LogStore {
         Self {
             jobs,
             committed: Arc::default(),
+            vote: Arc::default(),
+            tail: Arc::default(),
+            opened_at: db.last(),
             fsync_time: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
             stall: DiskStall::default(),
             snapshot: db.snapshot.clone(),
@@ -134,12 +146,40 @@ impl LogStore {
         self.committed.load(Ordering::Relaxed)
     }
 
+    /// The vote that this node holds. Raft's metrics can show an earlier one.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        *self.vote.lock()
+    }
+
+    /// The entries of `range`, if the tail has its first.
+    fn recent(&self, range: &impl RangeBounds<u64>) -> Option<Vec<LogEntry>> {
+        let (Bound::Included(&first), tail) = (range.start_bound(), self.tail.lock()) else {
+            return None;
+        };
+        let start = tail.iter().position(|it| it.log_id.index == first)?;
+        let entries = (tail.range(start..)).take_while(|it| range.contains(&it.log_id.index));
+        Some(entries.cloned().collect())
+    }
+
     /// Runs `job` on the storage thread.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut LogDb) -> Result<T, LogDbError> + Send + 'static,
     ) -> Result<T, AnyError> {
         self.submit(Job::Write, job).await
+    }
+
+    /// Like [`Self::call`], for a job that removes entries.
+    async fn remove(
+        &self,
+        job: impl FnOnce(&mut LogDb) -> Result<(), LogDbError> + Send + 'static,
+    ) -> Result<(), AnyError> {
+        let tail = Arc::clone(&self.tail);
+        self.call(move |db| {
+            tail.lock().clear();
+            job(db)
+        })
+        .await
     }
 
     /// Like [`Self::call`], for a job that does not write to the disk.
@@ -275,6 +315,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError> {
+        if let Some(entries) = self.recent(&range) {
+            return Ok(entries);
+        }
         let range: (Bound<u64>, Bound<u64>) =
             (range.start_bound().cloned(), range.end_bound().cloned());
         let entries = self.read(move |db| db.entries(range)).await;
@@ -303,25 +346,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
+        *self.vote.lock() = Some(vote);
         let saved = self.call(move |db| db.save_vote(vote)).await;
         saved.map_err(|error| StorageIOError::write_vote(error).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let vote = self.read(|db| db.read_vote()).await;
+        let vote = vote.inspect(|vote| *self.vote.lock() = *vote);
         vote.map_err(|error| StorageIOError::read_vote(error).into())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let index = committed.map_or(0, |log_id| log_id.index);
         self.committed.store(index, Ordering::Relaxed);
-        let saved = self
-            .read(move |db| {
-                db.save_committed(committed);
-                Ok(())
-            })
-            .await;
-        saved.map_err(|error| StorageIOError::write_logs(error).into())
+        let job = Job::Read(Box::new(move |db| db.save_committed(committed)));
+        self.jobs
+            .send(job)
+            .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
@@ -339,11 +381,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
-        let fsync_time = self.fsync_time.clone();
+        let (fsync_time, tail) = (self.fsync_time.clone(), Arc::clone(&self.tail));
         let job = Job::Write(Box::new(move |db| {
             let start = Instant::now();
             let appended = db.append(&entries).map_err(|error| db.with_cause(error));
             fsync_time.observe(start.elapsed().as_secs_f64());
+            if appended.is_ok() {
+                let mut tail = tail.lock();
+                tail.extend(entries);
+                let older = tail.len().saturating_sub(TAIL_ENTRIES);
+                tail.drain(..older);
+            }
             callback.log_io_completed(appended.map_err(io::Error::other));
         }));
         self.jobs
@@ -352,7 +400,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let truncated = self.call(move |db| db.truncate(log_id.index)).await;
+        let truncated = self.remove(move |db| db.truncate(log_id.index)).await;
         truncated.map_err(|error| StorageIOError::write_logs(error).into())
     }
 
@@ -362,7 +410,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let stored = self.stall.wait_for(snapshot.until_covers(log_id)).await;
             stored.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?;
         }
-        let purged = self.call(move |db| db.purge(log_id)).await;
+        let purged = self.remove(move |db| db.purge(log_id)).await;
         purged.map_err(|error| StorageIOError::write_logs(error).into())
     }
 }

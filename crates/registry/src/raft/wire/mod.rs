@@ -1,6 +1,7 @@
 //! The transport to peers: connections, Raft's calls, and the header of every request.
 
 mod addresses;
+mod call_streams;
 mod channels;
 mod clearance;
 mod identity;
@@ -10,6 +11,7 @@ mod network;
 mod reachability;
 
 pub(crate) use self::addresses::Addresses;
+pub(crate) use self::call_streams::CallStreams;
 pub(crate) use self::channels::{ChannelKind, Channels};
 pub(crate) use self::clearance::{Clearance, Permission};
 pub use self::identity::ClusterId;

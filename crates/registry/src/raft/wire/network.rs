@@ -23,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use super::addresses::Addresses;
+use super::call_streams::CallStreams;
 use super::channels::{ChannelKind, Channels};
 use super::clearance::{Clearance, Permission};
 use super::identity::NodeIdentity;
@@ -43,6 +44,7 @@ pub(crate) struct Network {
     clearance: Clearance,
     peers: Arc<Reachability>,
     acknowledged: Arc<AcknowledgedIndexes>,
+    appends: Arc<CallStreams<pb::AppendEntriesRequest>>,
 }
 
 /// openraft's client for one peer. Cheap to create, because [`Channels`] keeps the connection.
@@ -107,6 +109,7 @@ impl Network {
             clearance,
             peers: Arc::default(),
             acknowledged: Arc::default(),
+            appends: Arc::default(),
         }
     }
 
@@ -136,18 +139,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 // === impl RaftPeer ===
 
 impl RaftPeer {
-    fn client(&self, lane: ChannelKind) -> Result<RaftClient<Channel>, Unreachable> {
+    fn channel(&self, lane: ChannelKind) -> Result<Channel, Unreachable> {
         let address = self.network.addresses.get(self.id);
         let peer = PeerAddress {
             address: address.as_deref().unwrap_or(&self.address).to_owned(),
             name: Some(self.name.clone()),
         };
         let channel = self.network.channels.get(peer, lane);
-        let channel = channel.map_err(|error| Unreachable::new(&error))?;
-        // No size limits: peers are trusted, and an entry can be as large as its proposer made it.
-        Ok(RaftClient::new(channel)
-            .max_decoding_message_size(usize::MAX)
-            .max_encoding_message_size(usize::MAX))
+        channel.map_err(|error| Unreachable::new(&error))
     }
 
     fn header(&self) -> Option<pb::Header> {
@@ -167,7 +166,8 @@ impl RaftPeer {
             committed: rpc.leader_commit.map(Into::into),
             acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
-        let mut client = self.client(ChannelKind::Raft)?;
+        let (id, channel) = (self.id, self.channel(ChannelKind::Raft)?);
+        let appends = Arc::clone(&self.network.appends);
         // A peer whose disk has stalled refuses every call, so entries follow only an empty one.
         let is_unreachable = self.network.peers.is_unreachable(self.id);
         // openraft searches for the end of a peer's log with full calls, most of which conflict.
@@ -177,12 +177,12 @@ impl RaftPeer {
             if must_probe {
                 let mut probe = request.clone();
                 probe.entries.clear();
-                let response = client.append_entries(probe).await?;
+                let response = appends.call(id, channel.clone(), probe).await?;
                 if append_outcome(*response.get_ref()) != Some(AppendEntriesResponse::Success) {
                     return Ok(response);
                 }
             }
-            client.append_entries(request).await
+            appends.call(id, channel, request).await
         }))
     }
 
@@ -327,7 +327,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
         self.network.clearance.until(Permission::Request).await;
-        let mut client = self.client(ChannelKind::Raft)?;
+        let mut client = RaftClient::new(self.channel(ChannelKind::Raft)?);
         let request = pb::VoteRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
@@ -354,7 +354,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         if !self.network.clearance.has(Permission::Request) {
             return Err(Unreachable::new(&AnyError::error("this node is starting")).into());
         }
-        let mut client = self.client(ChannelKind::Snapshot)?;
+        let mut client = RaftClient::new(self.channel(ChannelKind::Snapshot)?);
         let head = pb::SnapshotHead {
             header: self.header(),
             vote: Some(vote.into()),

@@ -277,7 +277,13 @@ impl membership_server::Membership for MembershipService {
         request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        self.follower(&caller, request.into_inner().header)?;
+        let request = request.into_inner();
+        let from = self.follower(&caller, request.header)?;
+        if let Some(vote) = request.vote
+            && let Some(index) = self.core.read_index_with(from, vote.into()).await
+        {
+            return Ok(Response::new(pb::ReadIndexResponse { index }));
+        }
         let index = self.leadership.read().await.ok_or_else(not_the_leader)??;
         Ok(Response::new(pb::ReadIndexResponse { index }))
     }

@@ -1,5 +1,6 @@
 //! The services on `cluster.listen`, and the gate that authorises their callers.
 
+mod calls;
 mod declarations;
 mod gate;
 mod membership;
@@ -9,11 +10,13 @@ mod raft;
 
 use tonic::service::RoutesBuilder;
 
+use self::calls::CallsService;
 use self::declarations::DeclarationsService;
 use self::membership::MembershipService;
 use self::raft::RaftService;
 use crate::cluster::Core;
 use crate::leader::MembershipManager;
+use crate::pb::peer::calls_server::CallsServer;
 use crate::pb::peer::declarations_server::DeclarationsServer;
 use crate::pb::peer::membership_server::MembershipServer;
 use crate::pb::peer::raft_server::RaftServer;
@@ -54,6 +57,11 @@ impl PeerServices {
 
     /// Adds the services to a server.
     pub fn add_to(self, routes: &mut RoutesBuilder) {
+        // A request above the default size limit ends its stream, and is repeated as a unary call.
+        routes.add_service(CallsServer::new(CallsService {
+            raft: self.raft.clone(),
+            membership: self.membership.clone(),
+        }));
         // No size limit: peers are trusted, and an entry is as large as its proposer made it.
         let raft = RaftServer::new(self.raft)
             .max_decoding_message_size(usize::MAX)

@@ -59,6 +59,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
 
     let read = || pb::ReadIndexRequest {
         header: Some(header),
+        vote: None,
     };
     peers.read_index(from("n1", read())).await.unwrap();
     let refused = peers.read_index(from("n2", read())).await.unwrap_err();
@@ -118,7 +119,7 @@ async fn contract_a2_a_certificate_cannot_be_used_as_another_node() {
         let drain = pb::DrainRequest { header };
         let refused = peers.drain(from(name, drain)).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound);
-        let read = pb::ReadIndexRequest { header };
+        let read = pb::ReadIndexRequest { header, vote: None };
         let refused = peers.read_index(from(name, read)).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound);
     }
