@@ -2,7 +2,12 @@
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use switchyard_registry::registry_api::WatchRequest;
+use switchyard_registry::registry_api::registry_client::RegistryClient;
 use switchyard_tests::{Cluster, Component, TIMEOUT, eventually};
+use tonic::Code;
+
+use crate::query::{block_on, channel, next};
 
 /// The limits for components with 256 open files: without s2s, and with outbound s2s.
 const WITHOUT_S2S: usize = 168;
@@ -34,5 +39,40 @@ fn components_may_use_the_descriptors_of_s2s_until_a_reload_adds_it() -> Result<
             Ok(())
         })?;
         node.wait_for_log(&format!("connections={WITH_S2S}"))
+    })
+}
+
+#[test]
+fn contract_g3_a_new_watcher_is_refused_before_another_is_ended() -> Result<()> {
+    let mut cluster = Cluster::prepare(1)?;
+    cluster[0].run_by(vec!["prlimit".to_owned(), "--nofile=256:256".to_owned()]);
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let node = &cluster[0];
+        block_on(async {
+            let mut watches = Vec::new();
+            let refusal = loop {
+                let mut client = RegistryClient::new(channel(node).await?);
+                let mut watch = match client.watch(WatchRequest::default()).await {
+                    Ok(watch) => watch.into_inner(),
+                    Err(status) => break status,
+                };
+                ensure!(next(&mut watch).await?.snapshot_end, "no snapshot");
+                watches.push(watch);
+            };
+            ensure!(refusal.code() == Code::ResourceExhausted, "{refusal}");
+            ensure!(watches.len() >= WITHOUT_S2S / 2, "{}", watches.len());
+
+            // Other calls and components still find room, and end no watch either.
+            node.query(&["components"])?;
+            let _component = node.connect("a.example")?;
+            for watch in &mut watches {
+                ensure!(
+                    next(watch).await?.changes.len() == 1,
+                    "the login is missing"
+                );
+            }
+            Ok(())
+        })
     })
 }

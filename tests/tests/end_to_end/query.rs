@@ -385,7 +385,7 @@ async fn next_health(watch: &mut Streaming<HealthCheckResponse>) -> Result<Servi
     Ok(response.status())
 }
 
-async fn channel(node: &Node) -> Result<Channel> {
+pub(crate) async fn channel(node: &Node) -> Result<Channel> {
     let endpoint = Channel::from_shared(format!("http://{}", node.config().api))?;
     Ok(endpoint.connect().await?)
 }
@@ -409,7 +409,7 @@ async fn list_services(channel: Channel) -> Result<Vec<String>> {
         .collect())
 }
 
-fn block_on(test: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) fn block_on(test: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -156,6 +156,12 @@ impl<S: LimiterKey> ConnectionLimiter<S> {
         }
     }
 
+    /// The most connections that it now allows, including those that are closing.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.current_max().saturating_add(self.max_closing)
+    }
+
     fn current_max(&self) -> usize {
         let spare = self.spare.as_ref().map_or(0, |(spare, bound)| {
             spare

@@ -26,6 +26,7 @@ use tonic::service::Routes;
 use super::quota::{CallQuota, QuotaExceeded, UnsentBytes};
 use super::rules::{BEARER, Denial};
 use super::{ApiAccess, ApiRole};
+use crate::tls::{ConnectionInfo, StreamSlot, StreamSlots};
 
 /// The calls with large responses, which need a page permit.
 const PAGED_CALLS: [&str; 3] = [
@@ -34,12 +35,24 @@ const PAGED_CALLS: [&str; 3] = [
     "/switchyard.traffic.v1.Traffic/Connections",
 ];
 
+/// The streams that anybody may open. They are refused if their connection could be evicted.
+const WATCHES: [&str; 2] = [
+    "/grpc.health.v1.Health/Watch",
+    "/switchyard.registry.v1.Registry/Watch",
+];
+/// The beginnings of an operator's streams, which are served in any case.
+const OPERATIONS: [&str; 2] = [
+    "/switchyard.cluster.v1.Cluster/",
+    "/switchyard.traffic.v1.Traffic/Trace",
+];
+
 /// Enforces the API's access rules, which can change at any time, and its call quota.
 #[derive(Debug, Default)]
 pub(crate) struct ApiGate {
     access: watch::Sender<Arc<ApiAccess>>,
     unauthenticated: AtomicU64,
     permission_denied: AtomicU64,
+    resource_exhausted: AtomicU64,
     quota: Arc<CallQuota>,
     log: LogLimit,
 }
@@ -64,7 +77,7 @@ impl ApiGate {
         vec![
             count("unauthenticated", &self.unauthenticated),
             count("permission_denied", &self.permission_denied),
-            ("resource_exhausted".to_owned(), self.quota.refused()),
+            count("resource_exhausted", &self.resource_exhausted),
         ]
     }
 
@@ -88,6 +101,7 @@ impl ApiGate {
     }
 
     fn refuse(&self, exceeded: QuotaExceeded, call: &ApiCall) -> Response {
+        self.resource_exhausted.fetch_add(1, Ordering::Relaxed);
         self.log(exceeded, &call.caller, &call.path);
         Status::from(exceeded).into_http()
     }
@@ -109,12 +123,18 @@ impl ApiGate {
 }
 
 /// Wraps `routes` so that every call passes `gate`.
-pub(crate) fn guard(routes: Routes, gate: Arc<ApiGate>) -> Routes {
+pub(crate) fn guard(routes: Routes, gate: Arc<ApiGate>, slots: Arc<StreamSlots>) -> Routes {
     let router = routes.into_axum_router();
-    router.layer(from_fn_with_state(gate, authorize)).into()
+    router
+        .layer(from_fn_with_state((gate, slots), authorize))
+        .into()
 }
 
-async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next: Next) -> Response {
+async fn authorize(
+    State((gate, slots)): State<(Arc<ApiGate>, Arc<StreamSlots>)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let call = ApiCall::of(&request);
     // Subscribe before the check, so that no change is missed.
     let changes = WatchStream::from_changes(gate.access.subscribe());
@@ -124,7 +144,16 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
         return Status::from(denial).into_http();
     }
     let token = call.valid_token(&access);
-    let permit = match gate.quota.acquire(&call.caller, token) {
+    let is_watch = WATCHES.contains(&call.path.as_str());
+    let is_stream = is_watch || OPERATIONS.iter().any(|it| call.path.starts_with(it));
+    let connection = request.extensions().get::<ConnectionInfo>();
+    let slot = connection
+        .filter(|_| is_stream)
+        .and_then(|it| it.stream_slot(&slots));
+    if is_watch && slot.is_none() {
+        return gate.refuse(QuotaExceeded::Streams, &call);
+    }
+    let permit = match gate.quota.acquire(&call.caller, token, is_watch) {
         Ok(permit) => permit,
         Err(exceeded) => return gate.refuse(exceeded, &call),
     };
@@ -149,6 +178,7 @@ async fn authorize(State(gate): State<Arc<ApiGate>>, mut request: Request, next:
             call,
             changes,
             unsent,
+            _slot: slot,
             is_finished: false,
         })
     })
@@ -200,6 +230,7 @@ struct GuardedBody {
     /// Yields the rules after each change.
     changes: WatchStream<Arc<ApiAccess>>,
     unsent: Arc<UnsentBytes>,
+    _slot: Option<Arc<StreamSlot>>,
     is_finished: bool,
 }
 

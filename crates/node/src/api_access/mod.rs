@@ -1,7 +1,7 @@
 //! Authorisation and quotas for the API (contract A2): readers query, and administrators can also
 //! change the cluster.
 //!
-//! Owns the access rules, the roles and the limits on concurrent calls. Calls no other folder.
+//! Owns the access rules, the roles and the limits on concurrent calls. Calls `tls`.
 //! Start at [`ApiGate`] in `gate.rs`.
 
 mod gate;

@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::hash::{BuildHasher, Hash};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -51,7 +51,6 @@ const MAX_UNSENT_PER_RESPONSE: usize = 16 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct CallQuota {
     calls: Mutex<ActiveCalls>,
-    refused: AtomicU64,
     /// Response bytes waiting to be sent.
     unsent: AtomicUsize,
     /// Hashes tokens, so that they need not be stored.
@@ -87,6 +86,8 @@ enum CallerKey {
     Certificate(Arc<[String]>),
     Token(u64),
     Network(Option<SourceNetwork>),
+    /// All streams that were the only call of their connection. The connections are limited instead.
+    SoleStream,
 }
 
 /// One call's slot in the quota, released on drop.
@@ -116,6 +117,11 @@ pub(super) enum QuotaExceeded {
          try again later"
     )]
     PerNode,
+    #[error(
+        "this node has no room for another connection with a stream: use another node, or raise \
+         its limit of open files"
+    )]
+    Streams,
     #[error("{MAX_PAGES} pages are unread, which is the limit for one caller: read them")]
     Pages,
 }
@@ -132,13 +138,14 @@ impl CallQuota {
         self: &Arc<Self>,
         caller: &Caller,
         token: Option<&[u8]>,
+        is_stream: bool,
     ) -> Result<CallPermit, QuotaExceeded> {
-        let source = CallerKey::of(caller, token.map(|token| self.hasher.hash_one(token)));
-        let connection = caller.address;
-        let pages = self.calls.lock().acquire(&source, connection);
-        let pages = pages.inspect_err(|_| {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-        })?;
+        let (connection, mut calls) = (caller.address, self.calls.lock());
+        let source = match is_stream && !calls.connections.contains_key(&connection) {
+            true => CallerKey::SoleStream,
+            false => CallerKey::of(caller, token.map(|token| self.hasher.hash_one(token))),
+        };
+        let pages = calls.acquire(&source, connection)?;
         Ok(CallPermit {
             quota: Arc::clone(self),
             source,
@@ -150,11 +157,6 @@ impl CallQuota {
     /// The number of calls in progress.
     pub(super) fn calls(&self) -> usize {
         self.calls.lock().all
-    }
-
-    /// The number of refused calls.
-    pub(super) fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
     }
 
     /// Response bytes waiting to be sent.
@@ -174,14 +176,16 @@ impl ActiveCalls {
         if of_connection >= MAX_CALLS_PER_CONNECTION {
             return Err(QuotaExceeded::PerConnection);
         }
-        let reserved = match self.all < 2 * MAX_CALLS {
+        let sole_streams = self.callers.get(&CallerKey::SoleStream);
+        let all = self.all - sole_streams.map_or(0, |of| of.calls);
+        let reserved = match all < 2 * MAX_CALLS {
             true => RESERVED_CALLS,
             false => MIN_RESERVED_CALLS,
         };
         if of_connection >= reserved && of_caller >= MAX_CALLS_PER_CALLER {
             return Err(QuotaExceeded::PerCaller);
         }
-        if of_connection >= reserved && self.all >= MAX_CALLS {
+        if of_connection >= reserved && all >= MAX_CALLS {
             return Err(QuotaExceeded::PerNode);
         }
         self.all += 1;
@@ -250,10 +254,7 @@ impl CallPermit {
                 _of_connection: of_connection,
                 _of_caller: of_caller,
             }),
-            _ => {
-                self.quota.refused.fetch_add(1, Ordering::Relaxed);
-                Err(QuotaExceeded::Pages)
-            }
+            _ => Err(QuotaExceeded::Pages),
         }
     }
 
@@ -358,7 +359,7 @@ mod tests {
     fn fill(quota: &Arc<CallQuota>, caller: &Caller) -> (Vec<CallPermit>, QuotaExceeded) {
         let mut permits = Vec::new();
         loop {
-            match quota.acquire(caller, None) {
+            match quota.acquire(caller, None, false) {
                 Ok(permit) => permits.push(permit),
                 Err(exceeded) => return (permits, exceeded),
             }
@@ -368,7 +369,8 @@ mod tests {
     #[test]
     fn contract_g3_calls_are_bounded_per_connection_caller_and_node() {
         let quota = Arc::new(CallQuota::default());
-        let mut held = Vec::new();
+        let watch = |port| quota.acquire(&caller(1, port), None, true).unwrap();
+        let mut held = Vec::from_iter((1000..11_000).map(watch));
         for (network, port, max, why) in [
             (1, 1, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
             (1, 2, MAX_CALLS_PER_CONNECTION, QuotaExceeded::PerConnection),
@@ -393,7 +395,7 @@ mod tests {
         for port in 1..1000 {
             held.extend(fill(&quota, &caller(7, port)).0);
         }
-        assert!(held.len() <= 2 * MAX_CALLS + 1000 * MIN_RESERVED_CALLS);
+        assert!(held.len() - 10_000 <= 2 * MAX_CALLS + 1000 * MIN_RESERVED_CALLS);
         assert_eq!(fill(&quota, &caller(8, 1)).0.len(), MIN_RESERVED_CALLS);
         held.clear();
         let calls = quota.calls.lock();
@@ -404,7 +406,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn contract_g3_unread_pages_are_bounded_per_caller() {
         let quota = Arc::new(CallQuota::default());
-        let permit = |network, port| quota.acquire(&caller(network, port), None).unwrap();
+        let permit = |network, port| quota.acquire(&caller(network, port), None, false).unwrap();
         let mut held = Vec::new();
         for port in (0..).take(MAX_PAGES) {
             let permit = permit(1, port);
@@ -412,7 +414,6 @@ mod tests {
         }
         let late = permit(1, 1000);
         assert_eq!(late.page().await.unwrap_err(), QuotaExceeded::Pages);
-        assert_eq!(quota.refused(), 1);
         assert!(permit(2, 1).page().await.is_ok(), "another caller");
         held.pop();
         assert!(late.page().await.is_ok(), "one page was read");

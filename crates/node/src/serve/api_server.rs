@@ -27,7 +27,8 @@ use crate::api_access::{ApiGate, MAX_CALLS_PER_CONNECTION, guard};
 use crate::events::proto as events;
 use crate::process::with_repeatable_date;
 use crate::tls::{
-    GrpcPortLimits, LivePortTls, authenticate_on_entry, authenticate_on_success, incoming,
+    GrpcPortLimits, LivePortTls, StreamSlots, authenticate_on_entry, authenticate_on_success,
+    incoming,
 };
 
 /// An idle client gets an HTTP/2 ping after this long. A `Watch` may be idle indefinitely.
@@ -50,7 +51,7 @@ const WINDOW: u32 = 65_535;
 pub(super) async fn serve(
     listener: TcpListener,
     tls: Option<LivePortTls>,
-    limits: GrpcPortLimits,
+    (limits, slots): (GrpcPortLimits, Arc<StreamSlots>),
     gate: Arc<ApiGate>,
     mut services: RoutesBuilder,
     state: ServiceState,
@@ -77,7 +78,8 @@ pub(super) async fn serve(
         .add_service(reflection_v1.max_decoding_message_size(MAX_REQUEST_BYTES))
         .add_service(reflection_v1alpha.max_decoding_message_size(MAX_REQUEST_BYTES));
     let incoming = incoming(listener, tls, limits, MAX_SILENCE, "API");
-    let routes = authenticate_on_success(guard(authenticate_on_entry(services.routes()), gate));
+    let routes =
+        authenticate_on_success(guard(authenticate_on_entry(services.routes()), gate, slots));
     let serving = Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(WINDOW)

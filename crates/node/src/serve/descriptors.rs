@@ -8,7 +8,7 @@ use switchyard_listener::ConnectionLimiter;
 use tokio::sync::Semaphore;
 
 use crate::config::NodeConfig;
-use crate::tls::GrpcPortLimits;
+use crate::tls::{GrpcPortLimits, StreamSlots};
 
 /// The most descriptors reserved for the data directory, links, and the peer, API and HTTP ports.
 const MAX_RESERVE: u64 = 4096;
@@ -39,6 +39,7 @@ pub(super) struct DescriptorBudget {
     pub(super) peers: GrpcPortLimits,
     /// On `api.listen`.
     pub(super) api: GrpcPortLimits,
+    pub(super) streams: Arc<StreamSlots>,
     /// On `http.listen`.
     pub(super) http: usize,
 }
@@ -88,12 +89,15 @@ impl DescriptorBudget {
         let servers = count((connections - unauthenticated) / SERVERS_DIVISOR);
         let part = |divisor| count(reserve / divisor).max(1);
         // Three sixteenths are left for the data directory and the links that this node opens.
-        let port = GrpcPortLimits {
-            authenticated: part(4),
+        let port = |authenticated| GrpcPortLimits {
+            authenticated,
             unauthenticated: part(8),
         };
+        // Streams can take three quarters of the API's authenticated connections.
+        let shared = Arc::new(Semaphore::new(part(4).saturating_sub(part(16))));
+        let api = ConnectionLimiter::with_spare("API", part(16), &shared, usize::MAX);
         let http = part(16);
-        let unused = usize::from(!ports.has_peers) * (port.authenticated + port.unauthenticated)
+        let unused = usize::from(!ports.has_peers) * (part(4) + part(8))
             + usize::from(!ports.has_http) * http;
         let components = count((connections - unauthenticated).saturating_add(unused as u64));
         let components = Arc::new(Semaphore::new(components));
@@ -105,12 +109,13 @@ impl DescriptorBudget {
             MAX_UNAUTHENTICATED,
         );
         Self {
+            streams: Arc::new(StreamSlots::new(&components, shared)),
             components,
             servers: ConnectionLimiter::new("servers", servers),
             dialled: servers,
             unauthenticated,
-            peers: port,
-            api: port,
+            peers: port(ConnectionLimiter::new("peers", part(4))),
+            api: port(api),
             http,
         }
     }
@@ -263,11 +268,14 @@ mod tests {
             let DescriptorBudget {
                 peers, api, http, ..
             } = DescriptorBudget::within(Some(limit), ALL);
-            let of = |port: GrpcPortLimits| port.authenticated + port.unauthenticated;
+            let of = |port: GrpcPortLimits| port.authenticated.capacity() + port.unauthenticated;
             let all = of(peers) + of(api) + http;
             assert_eq!(all, reserve / 16 * 13, "{limit}");
         }
         let unlimited = DescriptorBudget::within(None, ALL);
-        assert_eq!((unlimited.api.authenticated, unlimited.http), (1024, 256));
+        assert_eq!(
+            (unlimited.api.authenticated.capacity(), unlimited.http),
+            (1024, 256)
+        );
     }
 }

@@ -253,7 +253,7 @@ impl RunningNode {
                 peer_server::serve(
                     listener,
                     security.peer_server(),
-                    budget.peers,
+                    budget.peers.clone(),
                     services.routes(),
                     self.registry.peer_gate(),
                     stop.clone(),
@@ -272,7 +272,7 @@ impl RunningNode {
         let api = api_server::serve(
             ports.api,
             security.api_server(),
-            budget.api,
+            (budget.api.clone(), Arc::clone(&budget.streams)),
             Arc::clone(security.gate()),
             api,
             self.state.clone(),

@@ -49,9 +49,13 @@ pub(super) async fn serve(
 const MAX_NON_MEMBER_BYTES: usize = 16 * 1024;
 /// How long a non-member may take to send its request body.
 const NON_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The services whose messages have no size limit. Only members may call them, because a five-byte
-/// gRPC header makes the server allocate the announced length.
-const UNBOUNDED_SERVICES: [&str; 2] = ["/switchyard.peer.v1.Raft/", "/switchyard.peer.v1.Link/"];
+/// The services with streams or with messages of any size. Only members may call them, because a
+/// five-byte gRPC header makes the server allocate the announced length.
+const UNBOUNDED_SERVICES: [&str; 3] = [
+    "/switchyard.peer.v1.Calls/",
+    "/switchyard.peer.v1.Link/",
+    "/switchyard.peer.v1.Raft/",
+];
 
 /// Limits the size and duration of requests from callers that `gate` does not know. The services
 /// still authorise each call themselves.

@@ -13,6 +13,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
 use switchyard_listener::{ConnectionLimiter, ConnectionPermit};
 use switchyard_registry::{Caller, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -20,6 +21,8 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
+
+use super::stream_slots::{StreamSlot, StreamSlots};
 
 /// Deadline for the HTTP/2 client preface. After it, only silence ends a connection.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,6 +82,7 @@ impl GrpcConnection {
             caller,
             permit: Arc::downgrade(&permit),
             authenticated,
+            slot: Arc::default(),
         };
         Self {
             stream: Box::new(stream),
@@ -192,12 +196,24 @@ pub(crate) struct ConnectionInfo {
     permit: Weak<ConnectionPermit>,
     /// The limiter for authenticated connections.
     authenticated: Arc<ConnectionLimiter>,
+    slot: Arc<Mutex<Weak<StreamSlot>>>,
 }
 
 impl ConnectionInfo {
+    /// The slot that the connection's streams share. `None` if it has none, and none is free.
+    pub(crate) fn stream_slot(&self, slots: &StreamSlots) -> Option<Arc<StreamSlot>> {
+        let mut own = self.slot.lock();
+        let slot = own
+            .upgrade()
+            .or_else(|| slots.acquire(&self.permit.upgrade()?, &self.authenticated))?;
+        *own = Arc::downgrade(&slot);
+        Some(slot)
+    }
+
     /// Moves the connection to the limiter where unauthenticated clients cannot evict it.
     fn mark_authenticated(&self) {
-        if let Some(permit) = self.permit.upgrade() {
+        let has_stream = self.slot.lock().strong_count() > 0;
+        if let Some(permit) = self.permit.upgrade().filter(|_| !has_stream) {
             permit.transfer_to(&self.authenticated);
         }
     }
@@ -333,6 +349,7 @@ mod tests {
                 caller: Caller::default(),
                 permit: Arc::downgrade(&permit),
                 authenticated: ConnectionLimiter::new("known", 2),
+                slot: Arc::default(),
             });
             let result = TowerToHyperService::new(routes).call(request).await;
             assert!(result.unwrap().status().is_success());

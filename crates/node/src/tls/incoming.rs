@@ -27,10 +27,10 @@ const READY_QUEUE: usize = 16;
 
 /// The limits on a port's concurrent connections. Above a limit, the source with the most
 /// connections loses one: see [`ConnectionLimiter`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct GrpcPortLimits {
     /// Connections on which a call has succeeded. Unauthenticated clients cannot use these up.
-    pub(crate) authenticated: usize,
+    pub(crate) authenticated: Arc<ConnectionLimiter>,
     /// All other connections.
     pub(crate) unauthenticated: usize,
 }
@@ -67,7 +67,7 @@ pub(crate) fn incoming(
         silence,
         tls,
         unauthenticated: ConnectionLimiter::new(purpose, limits.unauthenticated),
-        authenticated: ConnectionLimiter::new(purpose, limits.authenticated),
+        authenticated: limits.authenticated,
         ready,
         log: Arc::default(),
     };
@@ -222,7 +222,7 @@ mod tests {
         let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = GrpcPortLimits {
-            authenticated: 2,
+            authenticated: ConnectionLimiter::new("test", 2),
             unauthenticated: 3,
         };
         let _ready = incoming(listener, Some(tls), limits, HANDSHAKE_TIMEOUT, "test");
@@ -243,7 +243,7 @@ mod tests {
         let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let limits = GrpcPortLimits {
-            authenticated: 2,
+            authenticated: ConnectionLimiter::new("test", 2),
             unauthenticated: 3,
         };
         let mut ready = pin!(incoming(listener, None, limits, HANDSHAKE_TIMEOUT, "test"));

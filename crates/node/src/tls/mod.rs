@@ -19,11 +19,14 @@ mod node_verifier;
 mod peer_tls;
 mod port_tls;
 mod secret;
+mod stream_slots;
 
 pub(crate) use api::{ApiDialer, ServerTrust, api_server};
 pub(crate) use ca_file::CaFile;
+pub(crate) use connection::{
+    ConnectionInfo, StayUnauthenticated, authenticate_on_entry, authenticate_on_success,
+};
 use connection::{GrpcConnection, Interruptible};
-pub(crate) use connection::{StayUnauthenticated, authenticate_on_entry, authenticate_on_success};
 pub(crate) use dialer::TlsDialer;
 use explain::{explain, explain_with};
 pub(crate) use incoming::{GrpcPortLimits, incoming};
@@ -31,3 +34,4 @@ pub(crate) use peer_tls::{PeerFiles, PeerTls};
 use port_tls::{ALPN, revocation};
 pub(crate) use port_tls::{LivePortTls, PortTls};
 pub(crate) use secret::{ClusterCa, ClusterSecret, NodeCertificate};
+pub(crate) use stream_slots::{StreamSlot, StreamSlots};
