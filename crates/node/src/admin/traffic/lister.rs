@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use switchyard_listener::Domain;
 use switchyard_listener::system::{HashMap, spawn_blocking};
-use switchyard_registry::Registry;
+use switchyard_registry::{DomainKey, Registry};
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep_until};
@@ -43,7 +43,8 @@ pub(super) struct ConnectionLister {
     federation: Arc<Federation>,
     uplinks: Arc<UplinkManager>,
     registry: Registry,
-    last: Arc<Mutex<ListingRound>>,
+    /// The last round for all names, and for a single one.
+    last: [Arc<Mutex<ListingRound>>; 2],
 }
 
 /// One request to all nodes, and its merged result.
@@ -62,18 +63,20 @@ impl ConnectionLister {
         uplinks: Arc<UplinkManager>,
         registry: Registry,
     ) -> Arc<Self> {
-        let last = Mutex::new(ListingRound {
-            began: Instant::now(),
-            name: None,
-            response: None,
-            pause: PAUSE,
-        });
+        let first = || {
+            Mutex::new(ListingRound {
+                began: Instant::now(),
+                name: None,
+                response: None,
+                pause: Duration::ZERO,
+            })
+        };
         Arc::new(Self {
             switch,
             federation,
             uplinks,
             registry,
-            last: Arc::new(last),
+            last: [first(), first()].map(Arc::new),
         })
     }
 
@@ -85,10 +88,7 @@ impl ConnectionLister {
         let name = request
             .domain
             .map(|name| Domain::prepare(&name).map_or(name, |it| self.name_at(it.as_str())));
-        let mut all = self.round(None).await?;
-        if all.omitted > 0 && name.is_some() {
-            all = self.round(name.clone()).await?;
-        }
+        let all = self.round(name.clone()).await?;
         let limit = match request.limit as usize {
             0 => DEFAULT_LIMIT,
             limit => limit.min(MAX_LIMIT),
@@ -138,7 +138,8 @@ impl ConnectionLister {
         name: Option<String>,
     ) -> Result<Arc<ConnectionsResponse>, Status> {
         let requested_at = Instant::now();
-        let mut last = Arc::clone(&self.last).lock_owned().await;
+        let last = &self.last[usize::from(name.is_some())];
+        let mut last = Arc::clone(last).lock_owned().await;
         if let Some(response) = last
             .response
             .as_ref()
@@ -151,8 +152,9 @@ impl ConnectionLister {
         let round = spawn(async move {
             sleep_until(last.began + last.pause).await;
             (last.began, last.name, last.response) = (Instant::now(), name.clone(), None);
+            let pause = if name.is_some() { PAUSE / 10 } else { PAUSE };
             let response = Arc::new(lister.query_all_nodes(name).await?);
-            last.pause = PAUSE + PAUSE_PER_ROW.mul_f64(response.connections.len() as f64);
+            last.pause = pause + PAUSE_PER_ROW.mul_f64(response.connections.len() as f64);
             Ok(Arc::clone(last.response.insert(response)))
         });
         round.await.map_err(stopping)?
@@ -209,7 +211,7 @@ impl ConnectionLister {
         let lister = Arc::clone(self);
         // Requests from peers arrive on the threads that route stanzas, which must not block.
         let counting = spawn_blocking(move || {
-            let mut connections = lister.local_rows();
+            let mut connections = lister.local_rows(name.as_deref());
             connections.retain(|row| matches_name(row, name.as_deref()));
             rows::sort(&mut connections);
             ConnectionsResponse {
@@ -223,17 +225,22 @@ impl ConnectionLister {
         counting.await.map_err(stopping)
     }
 
-    fn local_rows(&self) -> Vec<Connection> {
+    /// Includes at least the rows with the name `only`.
+    fn local_rows(&self, only: Option<&str>) -> Vec<Connection> {
         let (meters, name) = (self.switch.meters(), |it: &Domain| {
             self.name_at(it.as_str())
         });
-        let components = self.switch.locals().all();
+        let locals = self.switch.locals();
+        let components = match only.and_then(DomainKey::read) {
+            Some(name) => locals.all_named(&name),
+            None => locals.all(),
+        };
         let components: HashMap<_, _> = components
             .iter()
             .map(|it| (Arc::as_ptr(it.outbox.meter()), it))
             .collect();
         let mut found = Vec::new();
-        for stats in meters.connection_stats() {
+        for stats in meters.connection_stats(only) {
             let mut row = rows::from_stats(&stats);
             if let Some(component) = components.get(&Arc::as_ptr(&stats.meter))
                 && let Some(listed) = self
