@@ -34,6 +34,10 @@ impl UplinkMachine {
         let is_superseded = incarnation != self.incarnation
             && (incarnation.is_some() || !view.serves_without_lease());
         let is_listed = connection.listing == Listing::Open;
+        // A node that took the turn may have given it back already, because the server refused it.
+        let holder = view.holder();
+        let is_taken = holder.is_some_and(|it| !it.is_own)
+            || is_listed && !holder.is_some_and(|it| matches!(it.record, UplinkRecord::Open(_)));
         let failure = match self.stop {
             Some(true) if is_listed && !view.is_last_node() => {
                 return self.replace(ReplaceReason::HandOver, view, now);
@@ -44,7 +48,7 @@ impl UplinkMachine {
             }
             Some(_) => UplinkFailure::Stopped,
             None if is_superseded => UplinkFailure::Expired,
-            None if view.holder().is_some_and(|it| !it.is_own) => RowError::Taken.into(),
+            None if is_taken => RowError::Taken.into(),
             // A second connection would discard what a silent server has written to this one.
             None if connection.is_kept || connection.silent.is_some() => {
                 return self.poll_silence(view, now);
