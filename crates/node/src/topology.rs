@@ -145,10 +145,6 @@ impl Topology {
             .unwrap_or_default()
     }
 
-    pub(crate) fn has_open_link(&self) -> bool {
-        self.peers.get().is_some_and(|peers| peers.has_open_link())
-    }
-
     pub(crate) fn link_events(&self) -> &LinkEvents {
         self.peers
             .get()

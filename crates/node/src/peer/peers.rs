@@ -172,10 +172,6 @@ impl Peers {
         busy.cloned().collect()
     }
 
-    pub(crate) fn has_open_link(&self) -> bool {
-        self.links.read().values().any(|link| link.is_open())
-    }
-
     /// Whether any link is open or within its grace period.
     pub(crate) fn reaches_any(&self) -> bool {
         self.links.read().values().any(|link| !link.is_down())

@@ -160,10 +160,20 @@ impl Record {
 
     /// Ends a join. `stream` needs no leave.
     pub(crate) fn end(&mut self, id: JoinId, stream: InstanceStreamId) {
-        self.latest = self.latest.max(id.0);
         let occupant = self.get(id).map(|join| join.occupant.clone());
+        self.end_as(occupant, id, stream);
+    }
+
+    /// Like [`Self::end`]. The joins of `occupant` before `id` end too if they are reported later.
+    pub(crate) fn end_as(
+        &mut self,
+        occupant: Option<Occupant>,
+        id: JoinId,
+        stream: InstanceStreamId,
+    ) {
+        self.latest = self.latest.max(id.0);
+        self.last_ended.extend(occupant.clone().map(|it| (it, id)));
         if let Some((join, position)) = self.joins.remove(&id) {
-            self.last_ended.insert(join.occupant.clone(), id);
             self.log.remove(&position);
             self.by_occupant.remove(&join.occupant);
             self.usage.remove(id);

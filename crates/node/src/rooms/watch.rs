@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::driver::{Rejoin, RoomRouter};
 use super::join::Place;
+use super::machine::Wait;
 use super::xml::{Element, Occupant};
 use crate::instances::LocalInstance;
 use crate::stanzas::{FramedDelivery, split};
@@ -44,11 +45,13 @@ impl Rejoin {
     }
 
     /// Lets `push` queue `delivery` for `instance`, or give it to a [`Keep`] if some of it must wait.
-    /// `push` returns whether it has done so.
+    /// `push` returns whether it has done so. `is_late` tells from a stanza's domain and sender whether
+    /// newer stanzas may have come by another route.
     pub(crate) fn deliver<T>(
         &self,
         router: &dyn RoomRouter,
         (instance, delivery): (&LocalInstance, FramedDelivery),
+        is_late: impl Fn(&Domain, &[u8]) -> bool,
         push: impl FnOnce(FramedDelivery, Option<Keep<'_>>) -> (bool, T),
     ) -> T {
         let (here, outbox) = (self.place_of(instance), &instance.outbox);
@@ -62,7 +65,14 @@ impl Rejoin {
                 let is_steady = rooms.is_steady(&domain, here.stream);
                 for stanza in run.iter().filter(|it| !is_denied(it.sender_in(bytes))) {
                     let element = Element(bytes, stanza);
-                    changes.extend(element.may_change_join().then_some(*stanza));
+                    if element.may_change_join() {
+                        if is_late(&domain, element.from()) && rooms.is_new_join(element) {
+                            waits.push((stanza.span.start, Wait::Never));
+                            busy = Some(domain.clone());
+                            continue;
+                        }
+                        changes.push(*stanza);
+                    }
                     let wait = (!is_steady).then(|| rooms.admit(&domain, &here, element));
                     waits.extend(wait.flatten().map(|wait| (stanza.span.start, wait)));
                 }

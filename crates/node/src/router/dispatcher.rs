@@ -236,7 +236,8 @@ impl Dispatcher {
             self.egress
                 .try_send((targets, target), envelope, it, self, rejected)
         };
-        match self.deliver_after_joins(instance, delivery, send) {
+        match self.deliver_after_joins((instance, self.cluster.topology.own_node()), delivery, send)
+        {
             // Waiting for this instance would block the traffic of the others.
             Err((responses, Blocked::Gone))
                 if !is_active && !is_held && envelope.stream.is_none() =>

@@ -9,7 +9,7 @@ use switchyard_listener::{
     Claim, Delivery, Domain, InboundSession, Meter, Outbox, Router, Sender, ServerRouter,
     StanzaCondition, Verdict, take_repeatable_bounces,
 };
-use switchyard_registry::Incarnation;
+use switchyard_registry::{Incarnation, NodeId};
 
 use super::batch::{Envelope, RouteBatch};
 use super::dispatcher::Dispatcher;
@@ -114,7 +114,7 @@ impl ServerRouter for Switch {
 }
 
 impl LocalDelivery for Switch {
-    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
+    fn deliver(&self, from: NodeId, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
         let Some(instance) = self.locals().instance_for(to) else {
             let uplinks = &self.dispatcher.resolver.uplinks;
             return uplinks.accept_report(&to.name, delivery);
@@ -129,7 +129,7 @@ impl LocalDelivery for Switch {
                 .record_sent(domain, &delivery.bytes);
         }
         let accept = |it| self.dispatcher.egress.accept_from_peer(&instance, it);
-        (self.dispatcher).deliver_after_joins(Some(&instance), delivery.into(), accept)
+        (self.dispatcher).deliver_after_joins((Some(&instance), from), delivery.into(), accept)
     }
 
     fn is_alive(&self, incarnation: Incarnation) -> bool {

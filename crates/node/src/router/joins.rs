@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use switchyard_listener::{Delivery, Domain, Outbox, Timestamp};
-use switchyard_registry::{Epoch, UplinkRecord, UplinkTopic};
+use switchyard_listener::{Delivery, Domain, Outbox, Timestamp, jid};
+use switchyard_registry::{Epoch, NodeId, UplinkRecord, UplinkTopic};
 
 use super::batch::Envelope;
 use super::dispatcher::Dispatcher;
@@ -35,11 +35,11 @@ pub(super) trait PushOutcome {
 
 impl Dispatcher {
     /// Queues `delivery` for `instance` with `push`, except for the stanzas that must wait for a room
-    /// join (contract J4).
+    /// join (contract J4). It has entered the cluster at the node `source`.
     #[inline]
     pub(super) fn deliver_after_joins<T: PushOutcome>(
         self: &Arc<Self>,
-        instance: Option<&LocalInstance>,
+        (instance, source): (Option<&LocalInstance>, NodeId),
         delivery: FramedDelivery,
         push: impl FnOnce(FramedDelivery) -> T,
     ) -> T {
@@ -63,7 +63,40 @@ impl Dispatcher {
             };
             (result.is_taken(), result)
         };
-        self.rejoin.deliver(self, (instance, delivery), push)
+        let is_adopted = self.is_adopted(&delivery);
+        let is_late = |domain: &Domain, from: &[u8]| {
+            !is_adopted && self.has_lost_uplink(source, domain, from)
+        };
+        self.rejoin
+            .deliver(self, (instance, delivery), is_late, push)
+    }
+
+    /// Whether the user `from` reaches `domain` through uplinks that are now open on other nodes than
+    /// `node`.
+    fn has_lost_uplink(&self, node: NodeId, domain: &Domain, from: &[u8]) -> bool {
+        let Some(group) = self.resolver.uplinks.group_of(domain) else {
+            return false;
+        };
+        let is_elsewhere = |uplink| {
+            self.open_row(uplink)
+                .is_some_and(|it| it.connection.0 != node)
+        };
+        group.all.iter().all(is_elsewhere)
+            && self.cluster.topology.federation().is_none()
+            && jid::prepared_domain(from).is_ok_and(|it| !self.resolver.domains.contains(&it))
+    }
+
+    fn open_row(&self, uplink: &Arc<Uplink>) -> Option<OpenUplink> {
+        let topology = &self.cluster.topology;
+        let rows = topology.lookup(uplink.name.domain.as_str())?;
+        rows.iter()
+            .find(|row| UplinkRecord::is_open(row))
+            // After an election, a dead holder's row stays for another lease.
+            .filter(|row| topology.link(row).is_none_or(|link| !link.is_down()))
+            .map(|row| OpenUplink {
+                connection: (row.node, row.id),
+                epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),
+            })
     }
 }
 
@@ -88,17 +121,7 @@ impl RoomRouter for Arc<Dispatcher> {
         let (policy, selector, own) = (targets.selector.policy, targets.selector, domain.clone());
         let serving =
             move |user: &str, room: &str| selector.for_pair(&own, user.as_bytes(), room.as_bytes());
-        let open_row = |uplink: &Arc<Uplink>| {
-            let rows = topology.lookup(uplink.name.domain.as_str())?;
-            rows.iter()
-                .find(|row| UplinkRecord::is_open(row))
-                // After an election, a dead holder's row stays for another lease.
-                .filter(|row| topology.link(row).is_none_or(|link| !link.is_down()))
-                .map(|row| OpenUplink {
-                    connection: (row.node, row.id),
-                    epoch: UplinkRecord::epoch_of(row).map_or(0, Epoch::get),
-                })
-        };
+        let open_row = |uplink: &Arc<Uplink>| self.open_row(uplink);
         let is_silent = |uplink: &Arc<Uplink>| {
             let rows = topology.lookup(uplink.row_name(UplinkTopic::Silent).domain.as_str());
             let open = open_row(uplink).zip(rows);

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use switchyard_listener::Delivery;
-use switchyard_registry::Incarnation;
+use switchyard_registry::{Incarnation, NodeId};
 
 use crate::peer::Destination;
 
@@ -19,7 +19,7 @@ use crate::peer::Destination;
 pub(crate) trait LocalDelivery: Send + Sync + 'static {
     /// Puts `delivery` into the outbox of the local component that holds `to`. Called in stanza
     /// order; must not block.
-    fn deliver(&self, to: &Destination, delivery: Delivery) -> DeliveryOutcome;
+    fn deliver(&self, from: NodeId, to: &Destination, delivery: Delivery) -> DeliveryOutcome;
 
     /// Whether this node is in `incarnation` and cannot have been declared dead. Otherwise peers
     /// may have bounced what they sent to it. Called before every write, so it must be cheap.

@@ -368,7 +368,7 @@ impl InboundLinkStream {
         let result = receiver
             .lock()
             .receive(self.stream, frame, |to, delivery| {
-                service.local.deliver(to, delivery)
+                service.local.deliver(self.sender, to, delivery)
             })?;
         self.schedule.taken(bytes, Instant::now());
         self.due |= ack_now || self.schedule.is_bulk();

@@ -122,7 +122,7 @@ impl Ledger {
 }
 
 impl LocalDelivery for Ledger {
-    fn deliver(&self, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
+    fn deliver(&self, _: NodeId, to: &Destination, mut delivery: Delivery) -> DeliveryOutcome {
         let outcomes = self.outcomes.lock();
         let outcome = outcomes
             .get(to)

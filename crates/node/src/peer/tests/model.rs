@@ -155,7 +155,7 @@ const DENIED: DeliveryPart = DeliveryPart {
 };
 
 impl LocalDelivery for Local {
-    fn deliver(&self, _: &Destination, _: Delivery) -> DeliveryOutcome {
+    fn deliver(&self, _: NodeId, _: &Destination, _: Delivery) -> DeliveryOutcome {
         unreachable!("the world delivers")
     }
 

@@ -23,3 +23,4 @@ mod waiting;
 
 pub(crate) use self::context::{Output, Recipient};
 pub(crate) use self::state::Rooms;
+pub(crate) use self::waiting::Wait;

@@ -23,9 +23,9 @@ const CRASH_TIME: Duration = Duration::from_secs(2);
 const COUNTED_DELAY: Duration = Duration::from_secs(10);
 /// How long a counted replay has the instance to itself, and an admin's replay its room.
 const TURN: Duration = Duration::from_secs(1);
-/// So many counted joins keep their turn after their response, so that a crash right after a
-/// confirmation is not blamed on the next one. They are the newest, and so the likeliest causes.
-const FULL_TURNS: usize = 10;
+/// The counted joins share so many turns, or each would add a second to the wait of the others. The
+/// oldest and the newest are the likeliest causes, and have the first two to themselves.
+const TURNS: usize = 7;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -75,9 +75,13 @@ pub(super) struct Takeover {
     /// The replays that were confirmed within [`CRASH_TIME`].
     confirmed: VecDeque<(Time, JoinId)>,
     counted: BTreeSet<JoinId>,
-    /// The counted join whose turn it is.
+    /// The last of the counted joins whose turn it is, and whether there are others.
     turn: Option<JoinId>,
+    is_turn_shared: bool,
+    /// That join, also after its response.
+    latest: Option<JoinId>,
     next_turn: Time,
+    past_turns: usize,
     /// When the instance last responded to a question, or had none open.
     heard_at: Time,
     /// When it last confirmed a replay.
@@ -108,7 +112,7 @@ impl Takeover {
         self.room(join.occupant.room());
         self.stages.insert(join.id, Stage::Queued);
         self.counted.insert(join.id);
-        self.next_turn = cx.now + COUNTED_DELAY;
+        (self.next_turn, self.past_turns) = (cx.now + COUNTED_DELAY, 0);
     }
 
     /// The join has ended, moved away or arrived in its room.
@@ -209,12 +213,8 @@ impl Takeover {
     pub(super) fn advance(&mut self, cx: &mut Context) {
         let first =
             |queue: &BTreeSet<JoinId>, cx: &Context| cx.record.get(*queue.first()?).cloned();
-        if let Some(join) =
-            first(&self.counted, cx).filter(|_| self.next_turn <= cx.now && !self.is_starting)
-        {
-            // The two questions can each meet silence.
-            (self.turn, self.next_turn) = (self.counted.pop_first(), cx.now + 2 * SILENCE + TURN);
-            self.ask(cx, &join);
+        if !self.counted.is_empty() && self.next_turn <= cx.now && !self.is_starting {
+            self.begin_turn(cx);
         }
         while let Some(join) = first(&self.asking, cx) {
             self.ask_once(cx, Question::Room, &join);
@@ -300,12 +300,49 @@ impl Takeover {
         }
         blamed.retain(|_| !self.is_starting);
         let mut joins = blamed.iter().filter_map(|id| cx.record.get(*id));
-        if let Some(cause) = joins.rfind(|join| join.is_counted).cloned() {
-            cx.end(&cause);
-            return cx.out.dropped.push(cause);
+        let is_suspect = |join: &&Join| join.is_counted;
+        let latest = self
+            .latest
+            .and_then(|id| cx.record.get(id))
+            .filter(|it| blamed.contains(&it.id));
+        if let Some(cause) = latest
+            .filter(is_suspect)
+            .or_else(|| joins.rfind(is_suspect))
+            .cloned()
+        {
+            // The joins that have had no turn are innocent.
+            for id in self.counted {
+                cx.edit(id, |join| join.is_counted = false);
+            }
+            if !self.is_turn_shared {
+                cx.end(&cause);
+                return cx.out.dropped.push(cause);
+            }
         }
         for id in blamed {
             cx.edit(id, |join| join.is_counted = true);
+        }
+    }
+
+    fn begin_turn(&mut self, cx: &mut Context) {
+        let size = match self.past_turns {
+            0 | 1 => 1,
+            past => self
+                .counted
+                .len()
+                .div_ceil(TURNS.saturating_sub(past).max(1)),
+        };
+        self.past_turns += 1;
+        // The two questions can each meet silence.
+        (self.is_turn_shared, self.next_turn) = (size > 1, cx.now + 2 * SILENCE + TURN);
+        for _ in 0..size {
+            self.turn = match self.past_turns {
+                2 => self.counted.pop_last(),
+                _ => self.counted.pop_first(),
+            };
+            self.latest = self.turn;
+            let join = self.turn.and_then(|id| cx.record.get(id)).cloned();
+            join.inspect(|join| self.ask(cx, join));
         }
     }
 
@@ -370,7 +407,8 @@ impl Takeover {
             queue.remove(&id);
         }
         if self.turn.take_if(|turn| *turn == id).is_some() {
-            self.next_turn = now + TURN * u32::from(self.counted.len() < FULL_TURNS);
+            // A crash right after a confirmation must not be blamed on the next turn.
+            self.next_turn = now + TURN;
         }
     }
 

@@ -160,6 +160,28 @@ fn contract_j5_only_the_cause_ends_after_two_replays_wherever_it_is_in_the_order
 }
 
 #[test]
+fn contract_j5_many_suspects_share_turns_and_only_the_cause_ends() {
+    let names = Vec::from_iter((0..40).map(|number| format!("u{number}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    for cause in ["u0", "u7", "u20", "u39"] {
+        let mut node = Node::with_users(&names);
+        let crashes = (0..9).take_while(|_| node.crashes(cause, false)).count();
+        assert!(crashes <= 4, "{cause}: {crashes}");
+        let dropped = node.rooms.cx.out.dropped.iter();
+        assert_eq!(
+            Vec::from_iter(dropped.map(|it| &*it.presence.nick)),
+            [cause]
+        );
+        let rest = node.rooms.cx.record.within("room@muc.test");
+        assert_eq!(
+            rest.filter(|it| it.place.is_confirmed).count(),
+            39,
+            "{cause}"
+        );
+    }
+}
+
+#[test]
 fn contract_j5_the_stop_of_a_node_counts_against_no_join() {
     for is_stopping in [false, true] {
         let mut node = Node::with_users(&["a"]);

@@ -15,6 +15,7 @@ use crate::rooms::join::{Join, Place};
 use crate::rooms::proto::join::Affiliation;
 use crate::rooms::xml::{Element, MAX_STANZA, Notice, Occupant, Presence};
 use crate::rooms::xml::{Response, RoomPresence, UserStanza};
+use crate::undeliverable::Undeliverable;
 
 /// A shutdown notice reaches the user only if the stream that sent it is still open after this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
@@ -52,9 +53,18 @@ impl Rooms {
         wait
     }
 
+    /// Whether `stanza` is the join of a user who is not in that room.
+    pub(crate) fn is_new_join(&self, stanza: Element<'_>) -> bool {
+        matches!(stanza.user_stanza(), Some(UserStanza::Join(_)))
+            && Occupant::prepare(stanza.to(), stanza.from()).is_some_and(|it| !self.cx.knows(&it))
+    }
+
     /// Takes over `delivery`. It is one stanza that must `wait`, or else follows those released so far.
     pub(crate) fn keep(&mut self, to: &Recipient, wait: Option<(Occupant, Wait)>, it: Delivery) {
         let (service, cx) = self.service(&to.0);
+        if matches!(wait, Some((_, Wait::Never))) {
+            return cx.out.refused.push((it, Some(Undeliverable::Uncertain)));
+        }
         match wait.zip(service.stream(to.1)) {
             Some(((occupant, wait), stream)) => stream.waiting.hold(cx, it, occupant, wait),
             None => cx.out.released.push((to.clone(), it)),
@@ -83,7 +93,12 @@ impl Rooms {
                 // It cancels the questions and the replay.
                 (cx.record).end(join.as_ref().filter(|_| inside.is_none())?.id, stream);
             }
-            UserStanza::Leave => cx.record.end(join?.id, stream),
+            UserStanza::Leave if let Some(join) = &join => cx.record.end(join.id, stream),
+            // A node that is cut off may have the join.
+            UserStanza::Leave if stanza.to().contains(&b'/') => {
+                let id = cx.record.new_id(NodeId(cx.own), cx.clock);
+                cx.record.end_as(Some(occupant), id, stream);
+            }
             UserStanza::Update => {
                 let (join, (mut presence, _)) = (join?, Presence::read(stanza.xml())?);
                 // The room decides on a new nickname.
@@ -97,7 +112,7 @@ impl Rooms {
                     .hash_one([stanza.id(), stanza.to(), stanza.from()]);
                 cx.end(&join.filter(|_| !self.private_messages.contains(&hash))?);
             }
-            UserStanza::ForRoom | UserStanza::Private => {}
+            UserStanza::Leave | UserStanza::ForRoom | UserStanza::Private => {}
         }
         Some(())
     }

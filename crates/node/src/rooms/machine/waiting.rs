@@ -26,6 +26,8 @@ pub(crate) enum Wait {
     Status,
     /// A private message waits for a response to one of its user's replays, or is delivered.
     Login,
+    /// A join from a former holder of the uplink bounces, because its user may have left since.
+    Never,
 }
 
 /// A stanza, with its addresses and the time since which it waits.
@@ -73,7 +75,9 @@ impl Waiting {
             }
             bytes -= OVERHEAD + delivery.bytes.len();
             cx.waiting_bytes -= OVERHEAD + delivery.bytes.len();
-            match recipient.filter(|_| is_login || !waits && cx.knows(&occupant)) {
+            // If this node has stood still, newer stanzas may have arrived through another.
+            let is_in_time = cx.now < since.max(self.starting_at) + ROOM_WAIT + TICK;
+            match recipient.filter(|_| is_in_time && (is_login || !waits && cx.knows(&occupant))) {
                 Some(recipient) => cx.out.released.push((recipient.clone(), delivery)),
                 None => refuse(cx, delivery, wait, Undeliverable::Away),
             }

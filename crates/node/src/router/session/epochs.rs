@@ -45,8 +45,8 @@ impl Epochs {
     /// Takes the queued stanzas of `sender` back, in order. Returns when its later stanzas, sent
     /// through another node, cannot overtake the rest (contract C4).
     ///
-    /// If some are in doubt on a broken link, and no other link could carry their bounces, it fences
-    /// the connection instead. The client then has its next node bounce them (contract C5).
+    /// If some are in doubt on a broken link, it fences the connection instead. The client then has its
+    /// next node bounce them (contract C5).
     pub(super) async fn recall(
         &self,
         dispatcher: &Dispatcher,
@@ -83,7 +83,10 @@ impl Epochs {
             sleep(POLL_INTERVAL).await;
         }
         let links = topology.busy_links();
-        if !topology.has_open_link() && links.iter().any(|link| link.has_unwritten_from(outbox)) {
+        if links
+            .iter()
+            .any(|link| !link.is_open() && link.has_unwritten_from(outbox))
+        {
             outbox.fence();
             for (_, delivery) in recalled.drain(..) {
                 let why = "the sender's next node bounces the stanza";
