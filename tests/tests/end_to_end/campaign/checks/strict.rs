@@ -42,6 +42,8 @@ struct Incident<'a> {
     moved: BTreeMap<Party, Duration>,
     /// The instance of the pool that has each sender's share at the start.
     shares: BTreeMap<Party, Party>,
+    /// When each connection of a party sent its last stanza.
+    last_sent: BTreeMap<(Party, u64), Duration>,
     /// What the gateway needs to log in and to admit its users, if it had to.
     startup: Duration,
 }
@@ -105,6 +107,7 @@ impl<'a> Incident<'a> {
             nodes: BTreeMap::new(),
             moved: BTreeMap::new(),
             shares: BTreeMap::new(),
+            last_sent: BTreeMap::new(),
             startup: Duration::ZERO,
         };
         let active = history.events.iter().find_map(|(_, event)| match event {
@@ -129,6 +132,13 @@ impl<'a> Incident<'a> {
             if let Some((_, by)) = stanza.arrival {
                 incident.shares.entry(stanza.sent.from).or_insert(by);
             }
+        }
+        for stanza in stanzas {
+            let last = incident
+                .last_sent
+                .entry((stanza.sent.from, stanza.sent.connection))
+                .or_default();
+            *last = stanza.at.max(*last);
         }
         Ok(incident)
     }
@@ -222,6 +232,11 @@ impl<'a> Incident<'a> {
             Flows::FromUsers => from == Party::Server && outage.is_sender,
             Flows::FromGateway => from == Party::Gateway && outage.is_sender,
             Flows::FromDirect => outage.role == Role::Direct && outage.is_sender,
+            Flows::AtClose => {
+                let is_last =
+                    self.last_sent[&(from, stanza.sent.connection)] <= stanza.at + TRANSIT;
+                is_last && outage.role == Role::Direct && outage.is_sender
+            }
         };
         (outages.iter()).any(|outage| flows.iter().any(|flows| includes(flows, outage)))
     }

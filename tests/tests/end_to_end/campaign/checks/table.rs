@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use self::Back::{AfterBackoff, AfterRepair, Pause, UnlessLeader, Within};
 use self::Effect::{Login, Rejoin, Restart};
-use self::Flows::{All, FromDirect, FromGateway, FromUsers, InFlight, OnReturn};
+use self::Flows::{All, AtClose, FromDirect, FromGateway, FromUsers, InFlight, OnReturn};
 use self::Role::{Between, Connector, Direct, Everybody, Gateway, Uplink};
 use crate::campaign::plan::Action::{
     self, Crash, Drain, FillDisk, Freeze, Kill, MissReload, Partition, PowerLoss, StallDisk, Stop,
@@ -65,6 +65,8 @@ pub(super) enum Flows {
     FromDirect,
     /// To a direct component just after the repair, when its node may still use the old connection.
     OnReturn,
+    /// The last ones of a direct component, which crossed the end of its stream. Nothing can follow that.
+    AtClose,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +116,7 @@ pub(crate) static ROWS: [Row; 17] = [
         back: &[
             (Connector, Within(6000)),
             (Uplink, Within(4000)),
-            (Direct, Within(12_000)),
+            (Direct, UnlessLeader(12_000, 13_000)),
         ],
         bounces: &[All, OnReturn],
         losses: &[FromDirect],
@@ -180,7 +182,7 @@ pub(crate) static ROWS: [Row; 17] = [
         faults: &[(Stop, AllNodes)],
         back: &[(Everybody, AfterRepair(3000))],
         bounces: &[All],
-        losses: &[],
+        losses: &[AtClose],
         effects: &[Restart(12)],
     },
     Row {
@@ -297,6 +299,7 @@ impl fmt::Display for Row {
             FromGateway => "from the gateway",
             FromDirect => "from direct",
             OnReturn => "on return",
+            AtClose => "at the close",
         };
         let effects = self.effects.iter().map(|effect| match effect {
             Restart(0) => "restart".to_owned(),
