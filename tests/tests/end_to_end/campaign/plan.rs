@@ -270,6 +270,19 @@ impl Plan {
         let ends = steps.iter().map(|step| step.at + step.lasts).chain(burst);
         let ends = ends.chain(poison.map(|at| at + POISON_TIME));
         let healed = ends.max().unwrap_or_default();
+        // A server that keeps a stale connection ends it at TCP's next retransmission. The pauses between
+        // those grow for as long as packets are lost.
+        let loses_packets = |it: &&Step| {
+            matches!(
+                it.action,
+                Action::PowerLoss | Action::Suspend | Action::Partition(..)
+            )
+        };
+        let first_loss = steps
+            .iter()
+            .find(loses_packets)
+            .filter(|_| setup.conflict != Conflict::KickOld);
+        let backoff = first_loss.map_or(Duration::ZERO, |step| healed - step.at);
         let traffic = Traffic {
             seed: rng.u64(..),
             crowd: pick(rng, &[0, 80, 120]) * usize::from(setup.has_small_budgets),
@@ -283,7 +296,7 @@ impl Plan {
             traffic,
             steps,
             healed,
-            healthy: healed + RECOVERY,
+            healthy: healed + backoff + RECOVERY,
         }
     }
 
@@ -296,6 +309,14 @@ impl Plan {
             _ => PoorNetwork::SlowLine(plan.setup.first_nodes[0]),
         });
         plan
+    }
+
+    /// Whether a stanza of that time can meet a fault, or the recovery from one.
+    pub(super) fn is_disturbed(&self, time: Duration) -> bool {
+        let first = self.steps[0]
+            .at
+            .min(self.traffic.poison.unwrap_or(Duration::MAX));
+        (first - 2 * SECOND..self.healthy - RECOVERY / 2).contains(&time)
     }
 
     pub(super) fn traffic_end(&self) -> Duration {

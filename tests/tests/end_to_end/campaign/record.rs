@@ -190,6 +190,8 @@ pub(super) enum Event {
     Ended(RunId, String),
     Admitted(Session, RunId),
     Dismissed(Session, RunId),
+    /// A gateway has read the leave that the user has sent.
+    LeaveArrived(Session),
     /// Another team's component received a stanza for the gateway.
     Intercepted(String),
     /// The gateway's row, while the traffic runs.

@@ -43,10 +43,15 @@ impl Report {
             lines.extend(shown.map(|case| format!("    {case}")));
         }
         for (at, event) in &history.events {
-            use Event::{Admitted, Believes, Dismissed, FinalStatus, Status};
+            use Event::{Admitted, Believes, Dismissed, FinalStatus, LeaveArrived, Status};
             if !matches!(
                 event,
-                Believes(..) | Admitted(..) | Dismissed(..) | Status(_) | FinalStatus(_)
+                Believes(..)
+                    | Admitted(..)
+                    | Dismissed(..)
+                    | LeaveArrived(_)
+                    | Status(_)
+                    | FinalStatus(_)
             ) {
                 lines.push(format!("| {:7.3} {event:?}", at.as_secs_f64()));
             }

@@ -220,8 +220,14 @@ impl Run {
                     occupant.to_owned(),
                 ));
             }
-            "unavailable" if self.dismiss(session) => {
-                self.write_presence(occupant, &user, " type='unavailable'")
+            "unavailable" => {
+                // A node's own leave has no status.
+                if presence.child("status").is_some() {
+                    self.record.add(Event::LeaveArrived(session));
+                }
+                if self.dismiss(session) {
+                    self.write_presence(occupant, &user, " type='unavailable'");
+                }
             }
             _ => {}
         }

@@ -203,7 +203,7 @@ impl User {
             Role::PoisonJoin => self.join(now),
             Role::Visitor if is_inside && now >= self.leaves_at => {
                 self.believe(Belief::Left);
-                self.presence("unavailable", String::new())
+                self.presence("unavailable", "<status>bye</status>".to_owned())
             }
             _ if needs_join => return Some(self.join(now)),
             Role::Talker if is_inside && self.sent % 2 == 1 => {
