@@ -49,7 +49,7 @@ fn contract_u9_only_a_command_that_started_during_a_hashing_servers_loss_restart
         for host in [&host, &old_host] {
             host.fail(HostFailure::HashingWithStale);
         }
-        for (domain, host) in [(BOT, &host), (OLD, &old_host)] {
+        let end_loss_once_reported = |domain: &str, host: &Host| -> Result<()> {
             let lossy = format!(
                 "switchyard_domain_uplink_lossy{{domain=\"{domain}\",server=\"{}\"}} 1",
                 host.address()
@@ -60,9 +60,12 @@ fn contract_u9_only_a_command_that_started_during_a_hashing_servers_loss_restart
                 Ok(())
             })?;
             host.fail(HostFailure::None);
-        }
+            Ok(())
+        };
+        end_loss_once_reported(BOT, &host)?;
         let mut user = cluster[others[0]].connect("user.test")?;
         talk(&mut user, &mut bot, "during")?;
+        end_loss_once_reported(OLD, &old_host)?;
         standby.next_run(true)?;
         ensure!(host.accepted() == 3, "the grants were not restored first");
         ensure!(active.connector.log().contains("was losing stanzas"));
