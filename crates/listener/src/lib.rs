@@ -82,7 +82,7 @@ pub use system::{Program, ProgramEvent};
 pub use tls::{Signature, SignatureVerdict};
 pub use uplink::{
     HostDial, HostEnd, HostError, HostFault, HostHandshake, HostRouter, HostStream, ProbeId,
-    ProbeReport, Probes, ServerType, Silence, take_repeatable_bounces,
+    ProbeReport, Probes, ServerType, Silence,
 };
 pub use wire::{DialError, WhenWoken};
 pub use xmpp::{

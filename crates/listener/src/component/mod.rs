@@ -20,7 +20,7 @@ pub use registrar::{ConnectionId, Permit, RegisterError, RegisterRequest, Regist
 pub use resumption::{Admission, Arrival, ResumeToken, Resumption, Suspension};
 pub(crate) use resumption::{LoginObstacle, RS};
 pub use router::{RouteSession, Router};
-pub(crate) use router::{bounce_unacknowledged, return_undelivered};
+pub(crate) use router::{bounce_unacknowledged, repeat_bounces, return_undelivered};
 pub use stream::ComponentStream;
 pub(crate) use stream::HANDSHAKE;
 pub use uplink_check::{OWN_CLUSTER_TEXT, uplink_check_name};

@@ -22,8 +22,8 @@ pub trait Router: Send + Sync + 'static {
     fn session(&self, outbox: Arc<Outbox>) -> Self::Session;
 
     /// Takes back what an outbox still held when its connection ended (contract D1, D3). Every
-    /// stanza in `deliveries` was accepted but not written, or is a bounce that an uplink's server has
-    /// not acknowledged (contract U7). Those from another node still have their receipt.
+    /// stanza in `deliveries` was accepted but not written, or is a bounce that the peer has not
+    /// acknowledged. Those from another node still have their receipt.
     fn undelivered_from(&self, outbox: &Outbox, deliveries: Vec<Delivery>);
 
     /// Bounces stanzas that were written, but that the peer had not acknowledged when the
@@ -73,6 +73,29 @@ pub(crate) async fn return_undelivered(
             %error,
             "Bouncing undelivered stanzas failed"
         );
+    }
+}
+
+/// Takes the bounces out of what the peer of `outbox` has left `unacknowledged`, and has `router` send
+/// them again. Their stanzas would otherwise be lost without an error (contract D1).
+pub(crate) fn repeat_bounces(
+    unacknowledged: &mut Vec<Delivery>,
+    outbox: &Outbox,
+    router: &impl Router,
+) {
+    let mut repeated = Vec::new();
+    unacknowledged.retain_mut(|delivery| {
+        // A resumable client that has missed these has missed the `<a/>` too, and gets another error.
+        if delivery.is_direct_reply && outbox.resumable_stream().is_some() {
+            return true;
+        }
+        let bounces = delivery.take_repeatable_bounces();
+        let is_left = bounces.is_none() || delivery.count > 0;
+        repeated.extend(bounces);
+        is_left
+    });
+    if !repeated.is_empty() {
+        router.undelivered_from(outbox, repeated);
     }
 }
 

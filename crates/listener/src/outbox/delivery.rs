@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use memchr::memmem;
 use parking_lot::Mutex;
 use quick_xml::events::Event;
 use tokio::time::sleep;
@@ -14,7 +15,7 @@ use super::receipt::{DeliveryPart, Progress, Receipt, ReceiptSink};
 use super::{CloseReason, Delivery, Origin, Outbox, Sender, stanzas_in};
 use crate::meter::{Backlog, Meter, Timestamp};
 use crate::settings::OutboxLimits;
-use crate::xmpp::Stanza;
+use crate::xmpp::{Stanza, StanzaKind};
 
 /// The number of elements in well-formed `xml`.
 fn elements(xml: &[u8]) -> usize {
@@ -79,6 +80,7 @@ impl Delivery {
             origin: None,
             receipt: None,
             since: Timestamp::now(),
+            is_direct_reply: false,
         }
     }
 
@@ -152,6 +154,7 @@ impl Delivery {
             origin: self.origin.clone(),
             receipt: None,
             since: self.since,
+            is_direct_reply: self.is_direct_reply,
         }
     }
 
@@ -176,6 +179,19 @@ impl Delivery {
             let xml = &bytes[stanza.span.start as usize..][..stanza.span.len()];
             xml.len() > max_bytes || xml.len() > always_fits && elements(xml) > max_children + 1
         })
+    }
+
+    /// Removes the bounces that do less harm if they arrive twice than if they are lost: those that
+    /// only report that a stanza has not arrived. Stanzas that were taken over from a link look like
+    /// replies too, and a client would take a late presence error for the refusal of a newer join.
+    #[must_use]
+    pub fn take_repeatable_bounces(&mut self) -> Option<Self> {
+        let may_repeat = |bytes: &[u8], stanza: &Stanza| {
+            stanza.kind != StanzaKind::Presence
+                && stanza.type_in(bytes) == "error"
+                && memmem::find(stanza.span.of(bytes), b"<remote-server-timeout ").is_some()
+        };
+        self.is_reply().then(|| self.take_where(may_repeat))?
     }
 
     /// Removes and returns the stanzas that `select` accepts, if any.
@@ -203,6 +219,7 @@ impl Delivery {
             origin: self.origin.clone(),
             receipt: None,
             since: self.since,
+            is_direct_reply: self.is_direct_reply,
         };
         self.count = self.count.saturating_sub(size.stanzas);
         if let Some(origin) = &mut self.origin {
@@ -440,5 +457,23 @@ mod tests {
             first.unacknowledged();
         };
         assert_eq!(sink_calls(revoked), "unacknowledged");
+    }
+
+    #[test]
+    fn contract_d1_only_the_bounces_of_undelivered_messages_and_requests_are_repeated() {
+        for (name, kind, condition, expected) in [
+            ("message", "error", "remote-server-timeout", true),
+            ("iq", "error", "remote-server-timeout", true),
+            ("presence", "error", "remote-server-timeout", false),
+            ("message", "chat", "remote-server-timeout", false),
+            ("iq", "error", "item-not-found", false),
+        ] {
+            let xml = format!(
+                "<{name} from='a.test' to='b.test' type='{kind}'><error type='wait'>\
+                 <{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></{name}>"
+            );
+            let repeated = Delivery::reply(xml.clone().into(), 1).take_repeatable_bounces();
+            assert_eq!(repeated.is_some(), expected, "{xml}");
+        }
     }
 }

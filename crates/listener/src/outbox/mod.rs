@@ -141,6 +141,8 @@ pub struct Delivery {
     pub receipt: Option<Receipt>,
     /// When the stanzas arrived at this node, or were created here.
     pub since: Timestamp,
+    /// These are replies to stanzas of the connection that gets them, and precede their acknowledgement.
+    pub is_direct_reply: bool,
 }
 
 /// The local source of a delivery, and its position in that source's order.

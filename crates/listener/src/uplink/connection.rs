@@ -15,11 +15,11 @@ use super::acks::{self, InputAcks};
 use super::fault::{HostEnd, HostError, HostFault};
 use super::handshake::{HostHandshake, is_switchyard};
 use super::host_router::{HostRouter, UplinkHandler};
-use super::last_bounces::{take_unacknowledged_bounces, write_last_bounces};
+use super::last_bounces::write_last_bounces;
 use super::probes::Probes;
 use super::server_type::ServerType;
 use super::silence::{self, Silence};
-use crate::component::{Router, bounce_unacknowledged, return_undelivered};
+use crate::component::{Router, bounce_unacknowledged, repeat_bounces, return_undelivered};
 use crate::outbox::{CloseReason, Delivery, Outbox};
 use crate::ping::PingSource;
 use crate::port::{ListenerMetrics, sockets};
@@ -332,10 +332,7 @@ impl HostStream {
         let unwritten = std::mem::take(&mut finished.unwritten);
         return_undelivered(&outbox, unwritten, router, &metrics).await;
         let bounce = |mut unacknowledged| {
-            let repeated = take_unacknowledged_bounces(&mut unacknowledged);
-            if !repeated.is_empty() {
-                router.undelivered_from(&outbox, repeated);
-            }
+            repeat_bounces(&mut unacknowledged, &outbox, &**router);
             let mut stanzas = probes.map(|it| it.take_unconfirmed()).unwrap_or_default();
             stanzas.extend(unacknowledged);
             bounce_unacknowledged(stanzas, &**router)

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use memchr::memmem;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +14,6 @@ use super::host_router::{HostRouter, UplinkHandler};
 use crate::outbox::Delivery;
 use crate::timers::FLUSH_TIMEOUT;
 use crate::wire::{Reader, WriteHalf, read_during};
-use crate::xmpp::{Stanza, StanzaKind};
 
 /// How long the stanzas that are on their way get to arrive.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(150);
@@ -78,34 +76,6 @@ pub(super) async fn write_last_bounces(
     unconfirmed
 }
 
-/// Removes the bounces that the next connection repeats from what the server has left `unacknowledged`.
-pub(super) fn take_unacknowledged_bounces(unacknowledged: &mut Vec<Delivery>) -> Vec<Delivery> {
-    let mut repeated = Vec::new();
-    unacknowledged.retain_mut(|delivery| {
-        if let Some(bounces) = take_repeatable_bounces(delivery) {
-            repeated.push(bounces);
-            return delivery.count > 0;
-        }
-        true
-    });
-    repeated
-}
-
-/// Removes the bounces that do less harm if they arrive twice than if they are lost.
-pub fn take_repeatable_bounces(delivery: &mut Delivery) -> Option<Delivery> {
-    delivery
-        .is_reply()
-        .then(|| delivery.take_where(may_repeat))?
-}
-
-/// Whether `stanza` only reports that another has not arrived. Stanzas that were taken over from a link
-/// look like replies too, and a client would take a late presence error for the refusal of a newer join.
-fn may_repeat(bytes: &[u8], stanza: &Stanza) -> bool {
-    stanza.kind != StanzaKind::Presence
-        && stanza.type_in(bytes) == "error"
-        && memmem::find(stanza.span.of(bytes), b"<remote-server-timeout ").is_some()
-}
-
 /// False if the socket can no longer be used.
 async fn write(socket: &mut WriteHalf, bytes: &[u8]) -> bool {
     let written = timeout(FLUSH_TIMEOUT, async {
@@ -113,27 +83,4 @@ async fn write(socket: &mut WriteHalf, bytes: &[u8]) -> bool {
         socket.flush().await
     });
     matches!(written.await, Ok(Ok(())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn contract_u13_only_the_bounces_of_undelivered_messages_and_requests_are_repeated() {
-        for (name, kind, condition, expected) in [
-            ("message", "error", "remote-server-timeout", true),
-            ("iq", "error", "remote-server-timeout", true),
-            ("presence", "error", "remote-server-timeout", false),
-            ("message", "chat", "remote-server-timeout", false),
-            ("iq", "error", "item-not-found", false),
-        ] {
-            let xml = format!(
-                "<{name} from='a.test' to='b.test' type='{kind}'><error type='wait'>\
-                 <{condition} xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></{name}>"
-            );
-            let repeated = Delivery::reply(xml.clone().into(), 1).take_where(may_repeat);
-            assert_eq!(repeated.is_some(), expected, "{xml}");
-        }
-    }
 }

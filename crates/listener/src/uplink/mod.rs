@@ -21,7 +21,6 @@ pub use connection::{HostDial, HostStream};
 pub use fault::{HostEnd, HostError, HostFault};
 pub use handshake::HostHandshake;
 pub use host_router::HostRouter;
-pub use last_bounces::take_repeatable_bounces;
 pub use probe_policy::ProbeReport;
 pub use probes::{ProbeId, Probes};
 pub use server_type::ServerType;

@@ -208,6 +208,7 @@ impl RouteSession for Session {
                 }),
                 receipt: None,
                 since: switchyard_listener::Timestamp::now(),
+                is_direct_reply: false,
             };
             self.deliver(&to, delivery).await;
             stanzas = &stanzas[run..];

@@ -572,7 +572,10 @@ impl Dispatcher {
     /// Queues `replies` for the connection of `outbox`. Returns them, with their tags, if it has
     /// ended.
     fn reply_directly(&self, outbox: &Outbox, replies: Delivery) -> Option<Delivery> {
-        let mut replies = FramedDelivery::from(replies);
+        let mut replies = FramedDelivery::from(Delivery {
+            is_direct_reply: true,
+            ..replies
+        });
         if outbox.close_reason().is_some() {
             return self.egress.reply_to(outbox, replies).err();
         }

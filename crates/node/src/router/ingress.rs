@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use switchyard_listener::{
     Claim, Delivery, Domain, InboundSession, Meter, Outbox, Router, Sender, ServerRouter,
-    StanzaCondition, Verdict, take_repeatable_bounces,
+    StanzaCondition, Verdict,
 };
 use switchyard_registry::{Incarnation, NodeId};
 
@@ -199,7 +199,7 @@ impl ReturnSink for Arc<Dispatcher> {
                 if is_for_uplink
                     && (may_retry || reason == ReturnReason::PeerGone)
                     && delivery.since.elapsed() < REPLY_HOLD
-                    && let Some(bounces) = take_repeatable_bounces(&mut delivery)
+                    && let Some(bounces) = delivery.take_repeatable_bounces()
                 {
                     self.recover(bounces)
                         .for_each(|batch| self.take_back(batch, None));

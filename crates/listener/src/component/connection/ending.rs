@@ -15,7 +15,7 @@ use super::{ComponentConnection, RegisteredStream};
 use crate::command_exit::is_exit;
 use crate::component::registrar::Registrar;
 use crate::component::resumption::Suspension;
-use crate::component::router::{RouteSession, Router, bounce_unacknowledged};
+use crate::component::router::{RouteSession, Router, bounce_unacknowledged, repeat_bounces};
 use crate::guard::FairShare;
 use crate::outbox::{CloseReason, Outbox};
 use crate::port::PeerEventKind;
@@ -331,7 +331,10 @@ impl<R: Registrar, Q: Router> ComponentConnection<R, Q> {
             },
             tcp_timeout: self.linger(sleep(FINAL_ACK_TIMEOUT), deadline),
         };
-        let bounce = |unacknowledged| {
+        let bounce = |mut unacknowledged| {
+            if open.outbox.resumable_stream().is_some() {
+                repeat_bounces(&mut unacknowledged, &open.outbox, &*self.shared.router);
+            }
             let pings = open.pings.as_ref();
             let mut stanzas = pings.map(|it| it.take_unhandled()).unwrap_or_default();
             stanzas.extend(unacknowledged);

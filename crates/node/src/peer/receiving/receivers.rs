@@ -331,5 +331,6 @@ fn delivery(batch: proto::Parcel, small: usize, receipt: Receipt, since: Timesta
         origin: None,
         receipt: Some(receipt),
         since,
+        is_direct_reply: false,
     }
 }

@@ -155,6 +155,7 @@ fn new_delivery(sender: &Arc<Sender>, from: u32, number: u64, bytes: usize) -> D
         }),
         receipt: None,
         since: switchyard_listener::Timestamp::now(),
+        is_direct_reply: false,
     }
 }
 

@@ -219,6 +219,7 @@ impl RouterSession {
             origin,
             receipt: None,
             since: self.read_at,
+            is_direct_reply: false,
         }
     }
 }
