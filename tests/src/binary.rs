@@ -58,7 +58,7 @@ fn find_or_build() -> Result<PathBuf> {
         .nth(depth)
         .context("the profile's directory has no parent")?;
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
-        Some("debug") => "dev",
+        Some("debug") => "test",
         Some(name) => name,
         None => bail!("the profile's directory has no name"),
     };

@@ -15,7 +15,7 @@ def switchyard():
     """SWITCHYARD_BIN, or else the binary that cargo makes."""
     if given := os.environ.get("SWITCHYARD_BIN"):
         return pathlib.Path(given).resolve()
-    command("cargo", "build", "--locked", "--package", "switchyard", cwd=ROOT)
+    command("cargo", "build", "--locked", "--profile=test", "--package", "switchyard", cwd=ROOT)
     return TARGET / "debug/switchyard"
 
 

@@ -144,7 +144,7 @@ def built_binary():
     given = os.environ.get("SWITCHYARD_BIN")
     if given:
         return pathlib.Path(given).resolve()
-    command = ["cargo", "build", "--quiet", "--locked", "--package", "switchyard", "--message-format=json"]
+    command = ["cargo", "build", "--quiet", "--locked", "--profile=test", "--package=switchyard", "--message-format=json"]
     output = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     built = (json.loads(line).get("executable") for line in output.splitlines())
     return next(path for path in built if path and path.endswith("/switchyard"))
