@@ -1,6 +1,7 @@
 //! Receipts, which report the outcome of a delivery to the node that sent it.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// How much of a delivery has reached its component, in whole stanzas.
@@ -72,7 +73,8 @@ pub trait ReceiptSink: Send + Sync + 'static {
 pub struct Receipt {
     /// `None` once it has been used.
     sink: Option<Arc<dyn ReceiptSink>>,
-    number: u64,
+    /// The delivery's number plus one, so that an optional receipt needs no further word.
+    ordinal: NonZeroU64,
 }
 
 // === impl Receipt ===
@@ -83,14 +85,14 @@ impl Receipt {
     pub fn new(sink: Arc<dyn ReceiptSink>, number: u64) -> Self {
         Self {
             sink: Some(sink),
-            number,
+            ordinal: NonZeroU64::MIN.saturating_add(number),
         }
     }
 
     /// Reports that the delivery was written.
     pub fn written(mut self) {
         if let Some(sink) = self.sink.take() {
-            sink.written(self.number);
+            sink.written(self.number());
         }
     }
 
@@ -99,13 +101,13 @@ impl Receipt {
     #[must_use]
     pub fn lost(mut self) -> bool {
         let sink = self.sink.take();
-        sink.is_some_and(|sink| sink.lost(self.number))
+        sink.is_some_and(|sink| sink.lost(self.number()))
     }
 
     /// See [`ReceiptSink::unacknowledged`].
     pub(crate) fn unacknowledged(mut self) {
         if let Some(sink) = self.sink.take() {
-            sink.unacknowledged(self.number);
+            sink.unacknowledged(self.number());
         }
     }
 
@@ -117,21 +119,21 @@ impl Receipt {
     /// Reports that an access rule removed these stanzas from the delivery.
     pub fn denied(&self, stanzas: &[DeliveryPart]) {
         if let Some(sink) = &self.sink {
-            sink.denied(self.number, stanzas);
+            sink.denied(self.number(), stanzas);
         }
     }
 
     /// Reports that a `strict` listener filtered these stanzas out of the delivery.
     pub fn filtered(&self, stanzas: &[DeliveryPart]) {
         if let Some(sink) = &self.sink {
-            sink.filtered(self.number, stanzas);
+            sink.filtered(self.number(), stanzas);
         }
     }
 
     /// Reports how much of the delivery was written.
     pub fn partly_written(&self, progress: Progress) {
         if let Some(sink) = &self.sink {
-            sink.partly_written(self.number, progress);
+            sink.partly_written(self.number(), progress);
         }
     }
 
@@ -142,7 +144,7 @@ impl Receipt {
     }
 
     pub(super) const fn number(&self) -> u64 {
-        self.number
+        self.ordinal.get() - 1
     }
 
     /// The sink that gets the reports, or `None` once the receipt is used.
@@ -155,14 +157,14 @@ impl Receipt {
 impl Drop for Receipt {
     fn drop(&mut self) {
         if let Some(sink) = self.sink.take() {
-            sink.lost(self.number);
+            sink.lost(self.number());
         }
     }
 }
 
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Receipt").field(&self.number).finish()
+        f.debug_tuple("Receipt").field(&self.number()).finish()
     }
 }
 
