@@ -1,6 +1,7 @@
 """Finds out and arranges which node leads, which holds the uplink, and which the connectors use."""
 
 import random
+import signal
 
 from driver import page
 from driver.endpoints import eventually
@@ -25,15 +26,21 @@ async def uplink_holder(deployment: GuideDeployment, other_than: str | None = No
 
 
 async def arrange(deployment: GuideDeployment, together: bool = False) -> dict[str, str]:
-    """Drains nodes until the leader holds the uplink, or does not. The `follower` has neither role."""
+    """Drains or kills nodes until the leader holds the uplink, or does not. The `follower` has neither role."""
     for _ in range(30):
         holder, leader = await uplink_holder(deployment), await eventually(deployment.leader)
         if (holder == leader) == together:
             return {"leader": leader, "uplink": holder, "follower": others(leader, holder)[0]}
-        drained = random.choice([holder, leader])
-        await deployment.run_on(drained, f"switchyard cluster drain {drained}")
-        await uplink_holder(deployment, other_than=drained)
-        await deployment.run_on(drained, f"switchyard cluster undrain {drained}")
+        if holder == leader:
+            # A drain passes both roles to the same node, whereas an election has a random winner.
+            await deployment.stop_nodes([leader], signal.SIGKILL)
+            await uplink_holder(deployment, other_than=leader)
+            deployment.launch_nodes([leader])
+        else:
+            drained = random.choice([holder, leader])
+            await deployment.run_on(drained, f"switchyard cluster drain {drained}")
+            await uplink_holder(deployment, other_than=drained)
+            await deployment.run_on(drained, f"switchyard cluster undrain {drained}")
         await deployment.nodes_ready()
     raise AssertionError("cannot arrange the leader and the uplink")
 
