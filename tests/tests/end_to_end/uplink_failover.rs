@@ -178,9 +178,13 @@ fn contract_u9_a_hung_node_does_not_keep_its_connection() -> Result<()> {
         cluster[frozen].wait_for_log("watchdog process has failed")?;
         let second = eventually("another watchdog", TIMEOUT, || {
             let second = watchdog_of(&cluster[frozen])?;
+            // While it starts, it shares all sockets with the node, and then briefly its input.
+            let command = read_to_string(format!("/proc/{}/cmdline", second.as_raw_nonzero()))?;
+            ensure!(command.starts_with("switchyard-watchdog"));
             let descriptors = read_dir(format!("/proc/{}/fd", second.as_raw_nonzero()))?;
             let own: Vec<_> = descriptors
-                .filter_map(|it| it.ok()?.path().read_link().ok())
+                .filter_map(|it| it.ok().filter(|it| it.file_name() != "0"))
+                .filter_map(|it| it.path().read_link().ok())
                 .collect();
             let descriptors = read_dir(format!(
                 "/proc/{}/fd",
