@@ -311,14 +311,6 @@ impl Plan {
         plan
     }
 
-    /// Whether a stanza of that time can meet a fault, or the recovery from one.
-    pub(super) fn is_disturbed(&self, time: Duration) -> bool {
-        let first = self.steps[0]
-            .at
-            .min(self.traffic.poison.unwrap_or(Duration::MAX));
-        (first - 2 * SECOND..self.healthy - RECOVERY / 2).contains(&time)
-    }
-
     pub(super) fn traffic_end(&self) -> Duration {
         self.healthy + LAST_TRAFFIC
     }

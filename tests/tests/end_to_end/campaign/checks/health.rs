@@ -17,7 +17,7 @@ pub(super) fn check(plan: &Plan, history: &History, stanzas: &[Journey], report:
     let last = &stanzas[stanzas.partition_point(|it| it.at < plan.healthy)..];
     check_stanzas(plan, last, report);
     check_shares(last.iter(), report);
-    check_rooms(plan, history, stanzas, report);
+    check_rooms(history, stanzas, report);
     let mut first_idle = None;
     for (_, event) in &history.events {
         match event {
@@ -77,7 +77,7 @@ pub(super) fn check_shares<'a>(stanzas: impl Iterator<Item = &'a Journey>, repor
 }
 
 /// A user is in a room exactly when their client believes so.
-fn check_rooms(plan: &Plan, history: &History, stanzas: &[Journey], report: &mut Report) {
+fn check_rooms(history: &History, stanzas: &[Journey], report: &mut Report) {
     let (mut beliefs, mut stays) = (BTreeMap::new(), BTreeSet::new());
     // The users whose leave no gateway has seen.
     let mut unheard = BTreeSet::new();
@@ -100,12 +100,8 @@ fn check_rooms(plan: &Plan, history: &History, stanzas: &[Journey], report: &mut
     }
     for (session, (since, belief)) in beliefs {
         let is_inside = stays.iter().any(|(user, _)| *user == session);
-        // A leave can fail like a message, and nothing repeats it (contract J6). Overlapping faults can
-        // also lose it on its way between nodes, or deliver its join after it (contract O1).
-        let has_failed = match plan.row {
-            Some(_) => unheard.contains(&session) && users_messages_failed(stanzas, since),
-            None => matches!(belief, Belief::Left | Belief::Offline) && plan.is_disturbed(since),
-        };
+        // A leave can fail like a message, and nothing repeats it (contract J6).
+        let has_failed = unheard.contains(&session) && users_messages_failed(stanzas, since);
         if is_inside != (belief == Belief::Inside) && !has_failed {
             let case = (session, belief, since);
             report.fail("a client is wrong about its room in the end", case);
