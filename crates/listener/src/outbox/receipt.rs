@@ -73,7 +73,7 @@ pub trait ReceiptSink: Send + Sync + 'static {
 pub struct Receipt {
     /// `None` once it has been used.
     sink: Option<Arc<dyn ReceiptSink>>,
-    /// The delivery's number plus one, so that an optional receipt needs no further word.
+    /// The delivery's number plus one, so that an `Option<Receipt>` is no larger than a `Receipt`.
     ordinal: NonZeroU64,
 }
 
