@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use quick_xml::events::Event;
 use quick_xml::name::ResolveResult;
 use quick_xml::reader::NsReader;
-use switchyard_listener::{Delivery, DeliveryPart, Progress, Stanza, StanzaKind, jid};
+use switchyard_listener::{Delivery, Progress, Stanza, StanzaKind, jid};
 pub(crate) use switchyard_listener::{FramedDelivery, StanzaBuffer, stanzas_in};
 
 /// Splits `delivery` wherever `key` changes from one stanza to the next.
@@ -27,25 +27,6 @@ pub(crate) fn split<K: PartialEq>(
     runs.into_iter()
         .map(|(key, size)| (key, delivery.take_first(size)))
         .collect()
-}
-
-/// Takes the stanzas that `is_meant` selects out of `delivery`, if there are any.
-pub(crate) fn take_stanzas(
-    delivery: &mut Delivery,
-    mut is_meant: impl FnMut(&Bytes, &Stanza) -> bool,
-) -> Option<Delivery> {
-    let bytes = &delivery.bytes;
-    let meant = stanzas_in(bytes)
-        .into_iter()
-        .filter(|stanza| is_meant(bytes, stanza));
-    let parts = Vec::from_iter(meant.map(|stanza| DeliveryPart {
-        offset: stanza.span.start as usize,
-        size: Progress {
-            stanzas: 1,
-            bytes: stanza.span.of(bytes).len(),
-        },
-    }));
-    (!parts.is_empty()).then(|| delivery.take_out(&parts))
 }
 
 /// `stanzas` with each `from` and `to` replaced for which its function returns a new value.

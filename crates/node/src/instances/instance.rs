@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use switchyard_listener::xml::unescape_attribute;
-use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp, jid};
+use switchyard_listener::{Delivery, Domain, Stanza, StanzaKind, Timestamp};
 use switchyard_registry::InstanceId;
 use tokio::time::Instant;
 
 use super::overlap::{InstanceOverlap, OpenIds};
 use super::tag::Tag;
 use super::unanswered::{UnansweredRequests, digest};
-use crate::stanzas::{
-    FramedDelivery, StanzaBuffer, is_request, is_response, stanzas_in, take_stanzas,
-};
+use crate::stanzas::{FramedDelivery, StanzaBuffer, is_request, is_response, stanzas_in};
 
 /// Only a drain needs the list of open requests. Responses are routed by their tags, so this limit
 /// and [`EXPIRY`] lose none.
@@ -43,8 +41,6 @@ pub(crate) struct InstanceState {
     active: ActiveSet,
     /// When another instance last took over conversations that had stanzas in this one's outbox.
     overtaken: Option<(Timestamp, Instant)>,
-    /// After its end: the conversations of the unwritten stanzas that their senders' nodes take back.
-    handed_back: BTreeSet<[u64; 2]>,
     /// Its tag for each domain whose responses can carry one.
     tags: Vec<Tag>,
     /// When a response with one of them last arrived.
@@ -325,23 +321,6 @@ impl InstanceState {
         precedes(since, self.overtaken, now)
     }
 
-    /// The node that sent these unwritten `stanzas` routes them again.
-    pub(crate) fn note_handed_back(&mut self, stanzas: &[u8]) {
-        let all = stanzas_in(stanzas);
-        (self.handed_back).extend(all.iter().map(|stanza| conversation(stanzas, stanza)));
-    }
-
-    /// Takes the stanzas out of an unwritten `delivery` that would overtake those, if this node routed
-    /// them again.
-    pub(crate) fn take_overtaking(&self, delivery: &mut Delivery) -> Option<Delivery> {
-        if self.handed_back.is_empty() {
-            return None;
-        }
-        take_stanzas(delivery, |bytes, stanza| {
-            self.handed_back.contains(&conversation(bytes, stanza))
-        })
-    }
-
     /// Starts a drain that ends by `deadline`, or brings the end of a running one forward.
     pub(crate) fn drain(&mut self, deadline: Instant) {
         match &mut self.phase {
@@ -430,10 +409,4 @@ impl InstanceState {
 /// Whether stanzas that were read at `since` are not newer than `event`.
 fn precedes(since: Timestamp, event: Option<(Timestamp, Instant)>, now: Instant) -> bool {
     event.is_some_and(|(stamp, at)| now < at + MAX_AGE && since.earlier(stamp) == since)
-}
-
-/// Hashes of the bare JIDs between which the order of `stanza` holds.
-fn conversation(bytes: &[u8], stanza: &Stanza) -> [u64; 2] {
-    [stanza.sender_in(bytes), stanza.recipient_in(bytes)]
-        .map(|address| digest(jid::bare_prepared(address).unwrap_or_default().as_bytes()))
 }

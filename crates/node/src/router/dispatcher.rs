@@ -326,9 +326,13 @@ impl Dispatcher {
         self.egress
             .tracer
             .record(&delivery.bytes, delivery.count, returned);
+        // These have waited for a room join. Their sender's node may have sent newer ones elsewhere.
+        if self.is_adopted(&delivery) && outbox.instance_options().rejoin {
+            return self.bounce(&delivery, ReturnReason::Lost.into());
+        }
         match delivery.receipt.take().map(Receipt::lost) {
             // The sending node still has them.
-            Some(true) => return self.note_handed_back(&delivery, outbox),
+            Some(true) => return,
             Some(false) => self.adopt(&mut delivery),
             None => {}
         }
@@ -337,16 +341,6 @@ impl Dispatcher {
             if let Some(instance) = locals.leaving_with(to.as_str(), outbox) {
                 let state = instance.state.lock();
                 state.retag(&mut batch.delivery, to, Instant::now());
-                let overtaking = self
-                    .is_adopted(&batch.delivery)
-                    .then(|| state.take_overtaking(&mut batch.delivery));
-                drop(state);
-                if let Some(overtaking) = overtaking.flatten() {
-                    self.bounce(&overtaking, ReturnReason::Lost.into());
-                }
-            }
-            if batch.delivery.count == 0 {
-                continue;
             }
             if batch.delivery.is_reply() {
                 batch.envelope.stream = InstanceStreamId::of_resumable(outbox);
@@ -356,21 +350,6 @@ impl Dispatcher {
             } else {
                 self.take_back(batch, None);
             }
-        }
-    }
-
-    /// An instance with `rejoin` can also have newer stanzas of these conversations that this node has
-    /// [adopted](Self::adopt), because they came in one batch with a stanza that waited.
-    fn note_handed_back(&self, delivery: &Delivery, outbox: &Outbox) {
-        if !outbox.instance_options().rejoin {
-            return;
-        }
-        let stanzas = stanzas_in(&delivery.bytes);
-        let to = stanzas.first().map(|it| it.recipient_in(&delivery.bytes));
-        if let Some(Ok(to)) = to.map(jid::prepared_domain)
-            && let Some(instance) = self.cluster.locals.leaving_with(to.as_str(), outbox)
-        {
-            instance.state.lock().note_handed_back(&delivery.bytes);
         }
     }
 

@@ -75,9 +75,7 @@ impl Waiting {
             }
             bytes -= OVERHEAD + delivery.bytes.len();
             cx.waiting_bytes -= OVERHEAD + delivery.bytes.len();
-            // If this node has stood still, newer stanzas may have arrived through another.
-            let is_in_time = cx.now < since.max(self.starting_at) + ROOM_WAIT + TICK;
-            match recipient.filter(|_| is_in_time && (is_login || !waits && cx.knows(&occupant))) {
+            match recipient.filter(|_| is_login || !waits && cx.knows(&occupant)) {
                 Some(recipient) => cx.out.released.push((recipient.clone(), delivery)),
                 None => refuse(cx, delivery, wait, Undeliverable::Away),
             }
