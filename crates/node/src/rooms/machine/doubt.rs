@@ -1,14 +1,16 @@
 //! Finds the sessions that have ended unseen (contract J6).
 //!
 //! A server does not repeat a leave that it has bounced or lost in a gap of the uplink. Every node
-//! follows the gaps, and the next holder sends the checks.
+//! follows the gaps and the checks, and each check is sent by the node that holds the uplink then.
 
+use std::mem::take;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
+use switchyard_registry::NodeId;
 
 use super::context::{Context, Time};
-use crate::rooms::join::JoinId;
+use crate::rooms::join::{Join, JoinId};
 use crate::rooms::view::{DomainView, OpenUplink};
 
 /// How long an uplink must stay open before the checks start.
@@ -24,8 +26,10 @@ pub(super) struct SessionChecks {
     pub(super) has_gap: bool,
     /// This node has read the joins from its file.
     pub(super) is_restored: bool,
-    /// The time of the next step and its first join, and the newest join to check.
-    pub(super) pass: Option<(Time, JoinId, JoinId)>,
+    /// The time of the next step, and its first join.
+    pub(super) pass: Option<(Time, JoinId)>,
+    /// The joins from before this time in their ids may have lost their sessions.
+    doubted: u64,
 }
 
 impl SessionChecks {
@@ -44,23 +48,29 @@ impl SessionChecks {
         if view.is_cut_off() {
             return;
         }
-        let is_due = match view.holder() {
-            Some(holder) => self.has_gap && holder.0 == cx.own,
-            None => self.is_restored,
-        };
-        (self.has_gap, self.is_restored) = (false, false);
-        if is_due {
-            let last = cx.record.of_domain(domain, JoinId::MIN).last();
-            self.pass = last.map(|last| (cx.now + SETTLE_TIME, JoinId::MIN, last.id));
+        if take(&mut self.has_gap) {
+            self.pass = Some((cx.now + SETTLE_TIME, JoinId::MIN));
+            self.doubted = cx.record.new_id(NodeId(cx.own), cx.clock).0;
         }
-        if let Some((_, first, last)) = self.pass.take_if(|(at, ..)| *at <= cx.now) {
+        if let Some((_, first)) = self.pass.take_if(|(at, _)| *at <= cx.now) {
             let joins = cx.record.of_domain(domain, first);
-            let mut joins = joins.take_while(|join| join.id <= last);
-            let step = joins.by_ref().take(STEP_SIZE);
+            let mut joins = joins.take_while(|join| join.id.0 < self.doubted);
+            let is_sender = self.is_sender(cx, view);
+            let step = joins.by_ref().take(STEP_SIZE).filter(|_| is_sender);
             (cx.out.to_users).extend(step.map(|join| join.occupant.session_check()));
-            self.pass = joins
-                .next()
-                .map(|next| (cx.now + STEP_INTERVAL, next.id, last));
+            self.pass = joins.next().map(|next| (cx.now + STEP_INTERVAL, next.id));
         }
+    }
+
+    /// Checks a new `join` from before the last gap, which a node that was cut off can report.
+    pub(super) fn add(&self, cx: &mut Context, join: &Join, view: &DomainView) {
+        let is_passed = self.pass.is_none_or(|(_, next)| join.id < next);
+        if join.id.0 < self.doubted && is_passed && self.is_sender(cx, view) {
+            cx.out.to_users.push(join.occupant.session_check());
+        }
+    }
+
+    fn is_sender(&self, cx: &Context, view: &DomainView) -> bool {
+        (view.holder()).map_or(self.is_restored, |holder| holder.0 == cx.own)
     }
 }

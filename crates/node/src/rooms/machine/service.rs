@@ -99,8 +99,16 @@ impl Service {
         self.end_orphans(cx);
     }
 
+    /// `join` is new in the record, or at its place.
+    pub(super) fn add(&mut self, cx: &mut Context, join: Join) {
+        if join.place.moves == 0 {
+            self.sessions.add(cx, &join, &self.view);
+        }
+        self.place(cx, join.id);
+    }
+
     /// Moves a join here if the table says so.
-    pub(super) fn place(&mut self, cx: &mut Context, id: JoinId) {
+    fn place(&mut self, cx: &mut Context, id: JoinId) {
         let (view, Some(join)) = (&self.view, cx.record.get(id)) else {
             return;
         };

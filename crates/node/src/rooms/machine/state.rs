@@ -139,7 +139,7 @@ impl Rooms {
             match exempt {
                 _ if !has_view => return cx.record.events.push_front((join, exempt)),
                 Some(exempt) => service.left(cx, join, exempt),
-                None => service.place(cx, join.id),
+                None => service.add(cx, join),
             }
         }
     }
