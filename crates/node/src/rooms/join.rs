@@ -53,6 +53,8 @@ pub(crate) struct Join {
 /// A change to the record, as nodes replicate it.
 pub(crate) enum JoinChange {
     Put(Join),
+    /// The stream of this former join has missed its leave.
+    Owe(Join),
     /// Ends a join. The given stream needs no leave.
     End(JoinId, InstanceStreamId),
 }

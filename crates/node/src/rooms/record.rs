@@ -22,6 +22,8 @@ const MIN_ENDED: usize = 64 * 1024;
 pub(crate) struct Record {
     /// Each with its position in `log`.
     joins: BTreeMap<JoinId, (Join, u64)>,
+    /// The leaves that resumable streams have missed, likewise. Each has an id of its own.
+    owed: HashMap<JoinId, (Join, u64)>,
     by_occupant: BTreeMap<Occupant, JoinId>,
     by_domain: HashMap<Domain, DomainJoins>,
     /// How many admins and owners have each nickname.
@@ -43,9 +45,17 @@ pub(crate) struct Record {
     /// The highest time in an id so far.
     latest: u64,
     pub(crate) usage: JoinUsage,
-    /// The joins that are new at their place, and those that have left it. The latter name the stream
-    /// that needs no leave.
-    pub(crate) events: VecDeque<(Join, Option<InstanceStreamId>)>,
+    pub(crate) events: VecDeque<(Join, JoinEvent)>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum JoinEvent {
+    /// The join is new at its place.
+    Placed,
+    /// It has left its place. The given stream needs no leave.
+    Left(InstanceStreamId),
+    /// Its stream is owed a leave.
+    Owed,
 }
 
 #[derive(Default)]
@@ -108,8 +118,22 @@ impl Record {
         later.filter_map(|(position, id)| {
             let ended = || Some(JoinChange::End(*id, *self.ended.get(id)?));
             let put = self.get(*id).cloned().map(JoinChange::Put);
-            Some((*position, put.or_else(ended)?))
+            let owed = || Some(JoinChange::Owe(self.owed.get(id)?.0.clone()));
+            Some((*position, put.or_else(ended).or_else(owed)?))
         })
+    }
+
+    /// Keeps the leave for `join` until its id ends.
+    pub(crate) fn owe(&mut self, join: Join) {
+        if !self.is_owed(join.id) && !self.ended.contains_key(&join.id) {
+            self.events.push_back((join.clone(), JoinEvent::Owed));
+            let position = self.append(join.id);
+            self.owed.insert(join.id, (join, position));
+        }
+    }
+
+    pub(crate) fn is_owed(&self, id: JoinId) -> bool {
+        self.owed.contains_key(&id)
     }
 
     pub(crate) fn put(&mut self, mut join: Join) {
@@ -126,7 +150,7 @@ impl Record {
             if join == *known {
                 return;
             } else if join.place.stream != known.place.stream {
-                self.events.push_back((known.clone(), Some(place.stream)));
+                (self.events).push_back((known.clone(), JoinEvent::Left(place.stream)));
             }
             self.count(known, -1);
         } else {
@@ -148,7 +172,7 @@ impl Record {
             self.usage.add(id, &join.occupant, join.size());
         }
         if known.is_none_or(|known| known.place != join.place) {
-            self.events.push_back((join.clone(), None));
+            self.events.push_back((join.clone(), JoinEvent::Placed));
         }
         self.count(&join, 1);
         let position = self.append(id);
@@ -178,7 +202,9 @@ impl Record {
             self.by_occupant.remove(&join.occupant);
             self.usage.remove(id);
             self.count(&join, -1);
-            self.events.push_back((join, Some(stream)));
+            self.events.push_back((join, JoinEvent::Left(stream)));
+        } else if let Some((_, position)) = self.owed.remove(&id) {
+            self.log.remove(&position);
         } else if self.ended.contains_key(&id) || Some(id) <= self.forgotten {
             // An end that this node may have forgotten would circulate for ever.
             return;
@@ -267,6 +293,7 @@ mod tests {
     fn merge(record: &mut Record, change: JoinChange) {
         match change {
             JoinChange::Put(join) => record.put(join),
+            JoinChange::Owe(join) => record.owe(join),
             JoinChange::End(id, stream) => record.end(id, stream),
         }
     }

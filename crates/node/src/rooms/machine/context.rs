@@ -13,13 +13,13 @@ use super::requests::Requests;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId, NO_STREAM};
 use crate::rooms::record::Record;
-use crate::rooms::xml::{OWN_ID, Occupant};
+use crate::rooms::xml::{OWN_ID, Occupant, Presence};
 use crate::undeliverable::Undeliverable;
 
 /// How often the timers of a takeover are checked.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 /// How long an instance may take to respond to a node's leave.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most notices that one route gets in a tick.
 const NOTICE_STEP: usize = 1000;
 
@@ -95,6 +95,28 @@ impl Context {
         self.send(join, join.occupant.leave(&join.presence.nick));
         let leave = (self.now + LEAVE_TIMEOUT, !join.place.is_confirmed);
         (self.leaves).insert((join.place.stream, join.occupant.clone()), leave);
+    }
+
+    /// Records under `id` that the stream of `join` must get a leave when it resumes.
+    pub(super) fn owe_leave(&mut self, id: JoinId, join: Join) {
+        if let Some(presence) = Presence::plain(&join.occupant, join.presence.nick) {
+            self.record.owe(Join {
+                id,
+                presence,
+                ..join
+            });
+        }
+    }
+
+    /// The user has joined or left at `stream`. Another stream can still accept their earlier request.
+    pub(super) fn withdraw_request(&mut self, occupant: &Occupant, stream: InstanceStreamId) {
+        if let Some(mut request) = self.requests.remove(occupant)
+            && request.place.stream != stream
+            && !request.place.is_plain()
+        {
+            request.place.is_confirmed = false;
+            self.owe_leave(request.id, request);
+        }
     }
 
     /// Ends a join: its instance gets a leave, and its user a notice.

@@ -4,14 +4,15 @@
 //! Only the node of the new instance moves a join, because only it can put its questions ahead of other
 //! stanzas.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use switchyard_listener::Domain;
-use switchyard_registry::Policy;
+use switchyard_registry::{NodeId, Policy};
 
 use super::context::{Context, TICK, Time};
 use super::doubt::SessionChecks;
+use super::leaves::Leaves;
 use super::stream::LocalStream;
 use crate::instances::InstanceStreamId;
 use crate::rooms::join::{Join, JoinId, NO_STREAM, Place};
@@ -22,9 +23,6 @@ pub(super) const SLOW_TICK: Duration = Duration::from_millis(250);
 /// One node ends the joins that no instance takes, so that each user gets one notice. The others wait
 /// for multiples of this, in case it does not.
 const STAGGER: Duration = Duration::from_secs(10);
-/// An instance can resume for this long after its hold (contract C3).
-const RESUMPTION_TIME: Duration = Duration::from_secs(3600);
-const MAX_OWED_LEAVES: usize = 32 * 1024;
 
 pub(super) struct Service {
     domain: Domain,
@@ -33,9 +31,7 @@ pub(super) struct Service {
     pub(super) streams: BTreeMap<InstanceStreamId, LocalStream>,
     /// The joins that would move here if this node's table were newer.
     deferred: Vec<JoinId>,
-    /// The joins that have left a resumable stream while it was away, each with the end of its time to
-    /// resume. Every node keeps them, because it can resume on any.
-    owed_leaves: VecDeque<(Time, Join)>,
+    pub(super) leaves: Leaves,
     /// Since when an instance could have connected, and none has.
     vacant_since: Option<Time>,
     pub(super) sessions: SessionChecks,
@@ -48,7 +44,7 @@ impl Service {
             view: DomainView::default(),
             streams: BTreeMap::new(),
             deferred: Vec::new(),
-            owed_leaves: VecDeque::new(),
+            leaves: Leaves::default(),
             vacant_since: None,
             sessions: SessionChecks::default(),
         }
@@ -87,22 +83,25 @@ impl Service {
         self.sessions.tick(cx, &self.domain, view);
         let mut ids = std::mem::take(&mut self.deferred);
         if (&old.members, old.is_settled) != (&view.members, view.is_settled) {
-            self.send_owed_leaves(cx);
+            self.leaves.observe(cx, view);
             if self.view.members.iter().any(|it| it.is_local) {
                 let joins = cx.record.of_domain(&self.domain, JoinId::MIN);
                 ids = joins.map(|join| join.id).collect();
             }
         }
         ids.into_iter().for_each(|id| self.place(cx, id));
-        let expired = self.owed_leaves.partition_point(|(at, _)| *at <= cx.now);
-        self.owed_leaves.drain(..expired);
+        self.leaves.expire(cx);
         self.end_orphans(cx);
     }
 
     /// `join` is new in the record, or at its place.
-    pub(super) fn add(&mut self, cx: &mut Context, join: Join) {
+    pub(super) fn add(&mut self, cx: &mut Context, join: &Join) {
         if join.place.moves == 0 {
-            self.sessions.add(cx, &join, &self.view);
+            self.sessions.add(cx, join, &self.view);
+            let request = cx.requests.get(&join.occupant);
+            if request.is_some_and(|it| it.id < join.id && !it.place.is_plain()) {
+                cx.withdraw_request(&join.occupant, join.place.stream);
+            }
         }
         self.place(cx, join.id);
     }
@@ -189,32 +188,18 @@ impl Service {
         }
         match view.member(place.stream).filter(|it| it.is_connected) {
             _ if exempt == place.stream || is_back => {}
-            Some(member) if member.is_local => cx.send_leave(&join),
+            Some(member) if member.is_local => self.leaves.send(cx, join, member.connection),
             // Under `standby`, a stream cannot resume once another has taken its role.
             None if !place.is_plain()
                 && (exempt == NO_STREAM || view.policy != Policy::Standby) =>
             {
-                if self.owed_leaves.len() == MAX_OWED_LEAVES {
-                    self.owed_leaves.pop_front();
-                }
-                self.owed_leaves.push_back((cx.now + RESUMPTION_TIME, join));
+                // Every node that sees this chooses the same id.
+                let JoinId(time, NodeId(node)) = join.id;
+                let node = node.wrapping_add(u64::from(place.moves) + 1);
+                cx.owe_leave(JoinId(time, NodeId(node)), join);
             }
             _ => {}
         }
-    }
-
-    fn send_owed_leaves(&mut self, cx: &mut Context) {
-        self.owed_leaves.retain(|(_, join)| {
-            let stream = join.place.stream;
-            let Some(member) = self.view.member(stream).filter(|it| it.is_connected) else {
-                return true;
-            };
-            let current = cx.record.find(&join.occupant);
-            if member.is_local && current.is_none_or(|it| it.place.stream != stream) {
-                cx.send_leave(join);
-            }
-            false
-        });
     }
 
     /// No instance can connect without a quorum or a required uplink, so that time does not count.
@@ -259,6 +244,6 @@ impl Service {
 
     pub(super) fn is_unused(&self, cx: &Context) -> bool {
         let has_joins = cx.record.streams(&self.domain).next().is_some();
-        !has_joins && self.streams.is_empty() && self.owed_leaves.is_empty()
+        !has_joins && self.streams.is_empty() && self.leaves.is_empty()
     }
 }

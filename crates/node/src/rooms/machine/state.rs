@@ -11,6 +11,7 @@ use super::context::{Context, TICK, Time};
 use super::service::{SLOW_TICK, Service};
 use crate::config::DEFAULT_JOIN_BYTES;
 use crate::instances::InstanceStreamId;
+use crate::rooms::record::JoinEvent;
 use crate::rooms::view::DomainView;
 
 /// The record counts as full with less than this part of its limit free.
@@ -133,13 +134,14 @@ impl Rooms {
 
     /// Applies the changes of the record so far, unless a domain needs its view first.
     pub(super) fn apply_events(&mut self) {
-        while let Some((join, exempt)) = self.cx.record.events.pop_front() {
+        while let Some((join, event)) = self.cx.record.events.pop_front() {
             let has_view = self.unviewed.is_empty() && self.services.contains_key(&join.domain);
             let (service, cx) = self.service(&join.domain);
-            match exempt {
-                _ if !has_view => return cx.record.events.push_front((join, exempt)),
-                Some(exempt) => service.left(cx, join, exempt),
-                None => service.add(cx, join),
+            match event {
+                _ if !has_view => return cx.record.events.push_front((join, event)),
+                JoinEvent::Placed => service.add(cx, &join),
+                JoinEvent::Left(exempt) => service.left(cx, join, exempt),
+                JoinEvent::Owed => service.leaves.add_owed(cx, join, &service.view),
             }
         }
     }

@@ -80,7 +80,7 @@ impl Rooms {
         let cx = &mut self.cx;
         if matches!(request, UserStanza::Join(_) | UserStanza::Leave) {
             cx.leaves.remove(&(stream, occupant.clone()));
-            cx.requests.remove(&occupant);
+            cx.withdraw_request(&occupant, stream);
         }
         match request {
             UserStanza::Join(presence) => {
@@ -93,7 +93,22 @@ impl Rooms {
                 // It cancels the questions and the replay.
                 (cx.record).end(join.as_ref().filter(|_| inside.is_none())?.id, stream);
             }
-            UserStanza::Leave if let Some(join) = &join => cx.record.end(join.id, stream),
+            UserStanza::Leave if let Some(join) = &join => {
+                cx.record.end(join.id, stream);
+                let (service, cx) = self.service(&join.domain);
+                let place = Place {
+                    is_confirmed: join.place.is_confirmed,
+                    ..*here
+                };
+                service.leaves.note(
+                    cx,
+                    Join {
+                        place,
+                        ..join.clone()
+                    },
+                    true,
+                );
+            }
             // A node that is cut off may have the join.
             UserStanza::Leave if stanza.to().contains(&b'/') => {
                 let id = cx.record.new_id(NodeId(cx.own), cx.clock);

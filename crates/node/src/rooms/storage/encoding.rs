@@ -27,9 +27,14 @@ pub(super) fn changes_since(record: &Record, seen: u64) -> (u64, Vec<Change>) {
 }
 
 pub(super) fn encode(change: JoinChange) -> Change {
+    let phase = match &change {
+        JoinChange::Owe(_) => Phase::Leaving,
+        JoinChange::Put(join) if join.place.is_confirmed => Phase::Joined,
+        _ => Phase::Replayed,
+    };
     let (id, stream, join) = match change {
         JoinChange::End(id, stream) => (id, stream, None),
-        JoinChange::Put(join) => (join.id, join.place.stream, Some(join)),
+        JoinChange::Put(join) | JoinChange::Owe(join) => (join.id, join.place.stream, Some(join)),
     };
     let join = join.map(|it| proto::Join {
         room: it.occupant.room().to_owned(),
@@ -41,10 +46,7 @@ pub(super) fn encode(change: JoinChange) -> Change {
         had_password: it.had_password,
         crashes: it.is_counted.into(),
         moves: it.place.moves,
-        phase: i32::from(match it.place.is_confirmed {
-            true => Phase::Joined,
-            false => Phase::Replayed,
-        }),
+        phase: phase.into(),
         node: it.place.connection.0.0,
         registration: it.place.connection.1.0,
         revision: it.place.revision,
@@ -70,7 +72,7 @@ pub(super) fn merge(record: &mut Record, change: Change) -> Option<()> {
         return Some(());
     };
     let (known, edit) = (record.get(id), (it.edits, NodeId(it.editor)));
-    if !matches!(it.phase(), Phase::Joined | Phase::Replayed) {
+    if !matches!(it.phase(), Phase::Joined | Phase::Replayed | Phase::Leaving) {
         return (it.phase() == Phase::Refused && known?.edit < edit)
             .then(|| record.end(id, stream));
     }
@@ -93,6 +95,9 @@ pub(super) fn merge(record: &mut Record, change: Change) -> Option<()> {
     join.had_password = it.had_password
         || it.protection.unwrap_or_default().password() == Password::Required
         || Presence::has_password(&it.presence);
-    record.put(join);
+    match it.phase() {
+        Phase::Leaving => record.owe(join),
+        _ => record.put(join),
+    }
     Some(())
 }

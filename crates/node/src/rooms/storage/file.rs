@@ -14,7 +14,7 @@ use switchyard_listener::system;
 use switchyard_registry::replace_private_file_with;
 
 use super::encoding::{encode, merge};
-use crate::rooms::proto::SavedRecord;
+use crate::rooms::proto::{SavedRecord, join::Phase};
 use crate::rooms::record::Record;
 
 pub(super) const NAME: &str = "joins";
@@ -34,8 +34,8 @@ pub(super) fn write(path: &Path, body: &[u8]) -> io::Result<()> {
     })
 }
 
-/// The file of `cluster`, with only the joins that are in force and without their passwords. Empty if there
-/// is none.
+/// The file of `cluster`, with only the last change of each join and without passwords. Empty if there is
+/// none.
 pub(super) fn read(path: &Path, cluster: u64) -> io::Result<SavedRecord> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(SavedRecord::default()),
@@ -51,13 +51,18 @@ pub(super) fn read(path: &Path, cluster: u64) -> io::Result<SavedRecord> {
     for change in saved.changes.drain(..) {
         merge(&mut record, change);
     }
-    let changes = record.since(0).map(|(_, change)| encode(change));
-    saved.changes = changes.filter(|change| change.join.is_some()).collect();
+    saved.changes = Vec::from_iter(record.since(0).map(|(_, change)| encode(change)));
     match saved.cluster == cluster {
         true => Ok(saved),
-        false if saved.changes.is_empty() => Ok(SavedRecord::default()),
+        false if count_joins(&saved) == 0 => Ok(SavedRecord::default()),
         false => Err(io::Error::other("the cluster was recovered since")),
     }
+}
+
+/// The number of joins that are in force.
+pub(super) fn count_joins(saved: &SavedRecord) -> usize {
+    let joins = saved.changes.iter().filter_map(|it| it.join.as_ref());
+    joins.filter(|it| it.phase() != Phase::Leaving).count()
 }
 
 /// A crash can cut off only the last frame, because each is synced before the next. After other
@@ -92,7 +97,6 @@ fn decode_checked(bytes: &[u8]) -> Option<SavedRecord> {
 mod tests {
     use super::*;
     use crate::golden;
-    use crate::rooms::proto::join::Phase;
 
     fn read_bytes(bytes: &[u8]) -> io::Result<SavedRecord> {
         let file = tempfile::NamedTempFile::new().unwrap();

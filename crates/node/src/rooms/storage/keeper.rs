@@ -78,7 +78,7 @@ impl RecordKeeper {
         });
         let age = Duration::from_micros(wall_clock().saturating_sub(saved.time));
         let bounces = Some(take(&mut saved.bounces)).filter(|_| age <= UPLINK_REPLY_HOLD);
-        (keeper.node.rejoin.is_restoring).send_replace(!saved.changes.is_empty());
+        (keeper.node.rejoin.is_restoring).send_replace(file::count_joins(&saved) > 0);
         keeper.start.lock().saved = saved;
         keeper.start.lock().bounces = bounces.unwrap_or_default();
         // That erases any passwords, and a crash then does not repeat the bounces.
@@ -167,7 +167,7 @@ impl RecordKeeper {
         saved
             .removals
             .retain(|_| is_from_file || !saved.was_running);
-        if let joins @ 1.. = saved.changes.len() {
+        if let joins @ 1.. = file::count_joins(&saved) {
             tracing::info!(
                 event = "room_record_restored",
                 joins,
@@ -228,10 +228,12 @@ impl RecordKeeper {
             saved.boot = u64::MAX;
             let (mut body, began, mut seen) = (saved.encode_to_vec(), this.node.head(), 0);
             let mut part = SavedRecord::default();
+            // A member that has missed an end would bring its join back.
+            let keeps_ends = !this.node.registry.absent_members().is_empty();
             while with_record && seen < this.node.head() {
                 (seen, part.changes) = this.node.changes_since(seen);
-                // Only an end from during the write can concern a join in the file.
-                part.changes.retain(|it| it.join.is_some() || seen > began);
+                // An end from during the write can concern a join in the file.
+                (part.changes).retain(|it| it.join.is_some() || keeps_ends || seen > began);
                 // Encoded messages add up.
                 body.extend(part.encode_to_vec());
             }
