@@ -192,6 +192,8 @@ pub(super) enum Event {
     Dismissed(Session, RunId),
     /// A gateway has read the leave that the user has sent.
     LeaveArrived(Session),
+    /// The server had no connection for it, so no node has seen it.
+    LeaveBounced(Session),
     /// Another team's component received a stanza for the gateway.
     Intercepted(String),
     /// The gateway's row, while the traffic runs.

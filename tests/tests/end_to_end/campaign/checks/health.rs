@@ -80,7 +80,7 @@ pub(super) fn check_shares<'a>(stanzas: impl Iterator<Item = &'a Journey>, repor
 fn check_rooms(history: &History, stanzas: &[Journey], report: &mut Report) {
     let (mut beliefs, mut stays) = (BTreeMap::new(), BTreeSet::new());
     // The users whose leave no gateway has seen.
-    let mut unheard = BTreeSet::new();
+    let (mut unheard, mut bounced) = (BTreeSet::new(), BTreeSet::new());
     for (at, event) in &history.events {
         match *event {
             Event::Believes(session, belief) => {
@@ -94,6 +94,7 @@ fn check_rooms(history: &History, stanzas: &[Journey], report: &mut Report) {
             Event::Admitted(session, run) => _ = stays.insert((session, run)),
             Event::Dismissed(session, run) => _ = stays.remove(&(session, run)),
             Event::LeaveArrived(session) => _ = unheard.remove(&session),
+            Event::LeaveBounced(session) => _ = bounced.insert(session),
             Event::Ended(ended, _) => stays.retain(|(_, run)| *run != ended),
             _ => {}
         }
@@ -101,7 +102,8 @@ fn check_rooms(history: &History, stanzas: &[Journey], report: &mut Report) {
     for (session, (since, belief)) in beliefs {
         let is_inside = stays.iter().any(|(user, _)| *user == session);
         // A leave can fail like a message, and nothing repeats it (contract J6).
-        let has_failed = unheard.contains(&session) && users_messages_failed(stanzas, since);
+        let has_failed = unheard.contains(&session)
+            && (bounced.contains(&session) || users_messages_failed(stanzas, since));
         if is_inside != (belief == Belief::Inside) && !has_failed {
             let case = (session, belief, since);
             report.fail("a client is wrong about its room in the end", case);

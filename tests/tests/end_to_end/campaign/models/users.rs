@@ -172,10 +172,12 @@ impl server::Users for Users {
             error: "wait remote-server-timeout: from the server itself".to_owned(),
         };
         self.record.settle(&stanza.id, outcome);
-        if let Some(user) = self.user(&stanza.from)
-            && (stanza.name, user.belief) == ("presence", Belief::Joining)
-        {
-            user.believe(Belief::Refused);
+        if let Some(user) = self.user(&stanza.from) {
+            match (stanza.name, user.belief) {
+                ("presence", Belief::Joining) => user.believe(Belief::Refused),
+                ("presence", Belief::Left) => user.record.add(Event::LeaveBounced(user.session)),
+                _ => {}
+            }
         }
     }
 
