@@ -116,7 +116,7 @@ mod tests {
         let has_password = |bytes: &[u8]| memmem::find(bytes, b"<password").is_some();
         let released = golden::read(NAME, &[]);
         let record = read_bytes(&released).unwrap();
-        let joins = record.changes.iter().map(|it| it.join.as_ref().unwrap());
+        let joins = record.changes.iter().filter_map(|it| it.join.as_ref());
         assert_eq!(
             Vec::from_iter(joins.map(|it| (&*it.user, it.phase(), it.had_password))),
             [
