@@ -57,10 +57,11 @@ impl Leaves {
         self.expire(cx);
         for (expiry, join, is_from_user) in std::mem::take(&mut self.queued) {
             let member = view.member(join.place.stream);
+            // A planned move loses no stanza, and the user must get the room's response.
+            let has_arrived = is_from_user && view.is_stopping;
             if member.is_some_and(|it| it.is_connected && it.connection == join.place.connection) {
                 self.queued.push_back((expiry, join, is_from_user));
-            // A planned move loses no stanza, and the user must get the room's response.
-            } else if !(is_from_user && view.is_stopping) && !is_wanted(cx, &join) {
+            } else if !has_arrived && !is_wanted(cx, &join) {
                 let id = cx.record.new_id(NodeId(cx.own), cx.clock);
                 cx.owe_leave(id, join);
             }
