@@ -210,6 +210,10 @@ class Scene:
                 found += [path.relative_to(self.deployment.directory)] * (text.encode() in path.read_bytes())
         return found
 
+    def saved_copies(self, text: str) -> int:
+        """How many nodes would find this in their joins after a crash. They would ignore `joins.new`."""
+        return sum(path.name == "joins" for path in self.files_with(text))
+
     async def harm(self) -> dict[str, int]:
         def lost() -> int:
             return sum(not (letter.is_reflected or letter.bounce or text in self.service.private)

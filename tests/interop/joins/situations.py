@@ -171,7 +171,7 @@ async def password(scene: Scene) -> None:
     anna, ben = await scene.enter("anna", "ben", password=secret)
     ben.post("presence", ben.inside[scene.room], "<show>away</show>")
     await scene.join(anna, last, password="")
-    await scene.promise("every node saves the joins", lambda: len(scene.files_with(last)) >= len(NODES))
+    await scene.promise("every node saves the joins", lambda: scene.saved_copies(last) >= len(NODES))
     scene.require("the files with the password", scene.files_with(secret), [])
     await scene.replace()
     await scene.all_are_told(anna, ben)
@@ -393,7 +393,7 @@ async def node_crash(scene: Scene) -> None:
     """after the only node has crashed, the users who are still online are replayed"""
     deployment, name = scene.deployment, scene.service.domain
     anna, ben = await scene.enter("anna", "ben")
-    await scene.promise("the node saves the joins", lambda: scene.files_with(ben.jid))
+    await scene.promise("the node saves the joins", lambda: scene.saved_copies(ben.jid))
     if node := deployment.nodes.get(name):
         await deployment.stop(node, how=signal.SIGKILL)
     await ben.close()
