@@ -7,8 +7,10 @@ use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
 use super::rng::SeededRng;
+use crate::raft::disk::{JOURNAL_BYTES, LogDb, LogDbError};
 
-/// One node's log file, on a disk that loses unsynced writes in a power cut. Clones share the file.
+/// One node's log, on a disk that loses unsynced writes in a power cut. The journal and the redb
+/// file lie one after the other in one file, which clones share.
 ///
 /// [`Self::cut_power`] cuts the power at once, and [`Self::cut_power_after`] at a later write.
 /// Nothing reaches the disk after that. Each write since the last sync is independently kept, lost
@@ -37,9 +39,11 @@ enum Write {
 
 /// One process's handle to the file.
 #[derive(Debug)]
-pub(super) struct DiskHandle {
+struct DiskHandle {
     disk: SimulatedDisk,
     boot: u32,
+    /// Where its part of the file begins.
+    start: usize,
 }
 
 /// The unit of atomic writes.
@@ -48,10 +52,15 @@ const SECTOR: usize = 512;
 // === impl SimulatedDisk ===
 
 impl SimulatedDisk {
-    pub(super) fn open(&self) -> DiskHandle {
+    pub(super) fn open_log(&self, node: u64) -> Result<LogDb, LogDbError> {
+        LogDb::open_on(self.open(JOURNAL_BYTES), self.open(0), node)
+    }
+
+    fn open(&self, start: usize) -> DiskHandle {
         DiskHandle {
             disk: self.clone(),
             boot: self.0.lock().boot,
+            start,
         }
     }
 
@@ -185,12 +194,12 @@ impl DiskHandle {
 
 impl StorageBackend for DiskHandle {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.with(|file| Ok(file.current.len() as u64))?)
+        Ok(self.with(|file| Ok(file.current.len().saturating_sub(self.start) as u64))?)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         Ok(self.with(|file| {
-            let at = usize::try_from(offset).map_err(io::Error::other)?;
+            let at = self.start + usize::try_from(offset).map_err(io::Error::other)?;
             let source = file.current.get(at..at + out.len());
             let source = source.ok_or(io::ErrorKind::UnexpectedEof)?;
             out.copy_from_slice(source);
@@ -199,7 +208,7 @@ impl StorageBackend for DiskHandle {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        let length = usize::try_from(len).map_err(io::Error::other)?;
+        let length = self.start + usize::try_from(len).map_err(io::Error::other)?;
         Ok(self.with(|file| file.write(Write::Length(length)))?)
     }
 
@@ -214,7 +223,7 @@ impl StorageBackend for DiskHandle {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let at = usize::try_from(offset).map_err(io::Error::other)?;
+        let at = self.start + usize::try_from(offset).map_err(io::Error::other)?;
         let bytes = data.to_owned();
         Ok(self.with(|file| file.write(Write::Data { at, bytes }))?)
     }
@@ -222,8 +231,10 @@ impl StorageBackend for DiskHandle {
 
 #[cfg(test)]
 mod tests {
+    use openraft::{CommittedLeaderId, EntryPayload, LogIdOptionExt};
+
     use super::*;
-    use crate::raft::disk::LogDb;
+    use crate::raft::{LogEntry, LogId};
 
     const NODE: u64 = 7;
 
@@ -234,9 +245,9 @@ mod tests {
             let mut rng = SeededRng::new(seed);
             let disk = SimulatedDisk::default();
             let mut last_boot = 0;
-            drop(LogDb::open_on(disk.open(), NODE).unwrap());
+            drop(disk.open_log(NODE).unwrap());
             for _ in 0..4 {
-                let mut db = LogDb::open_on(disk.open(), NODE).unwrap();
+                let mut db = disk.open_log(NODE).unwrap();
                 disk.cut_power_after(u32::try_from(rng.below(40)).unwrap());
                 while let Ok(boot) = db.next_boot() {
                     assert!(
@@ -249,8 +260,43 @@ mod tests {
                 drop(db);
                 disk.restore_power(&mut rng);
             }
-            let mut db = LogDb::open_on(disk.open(), NODE).unwrap();
+            let mut db = disk.open_log(NODE).unwrap();
             assert!(db.next_boot().unwrap() > last_boot, "seed {seed}");
+        }
+    }
+
+    /// Some appends take one sector of the journal, some several, and some do not fit into it.
+    #[test]
+    fn acknowledged_entries_survive_a_power_cut_at_any_write() {
+        let entry = |index| LogEntry {
+            log_id: LogId::new(CommittedLeaderId::new(1, NODE), index),
+            payload: EntryPayload::Blank,
+        };
+        for seed in 0..20 {
+            let (mut rng, disk) = (SeededRng::new(seed), SimulatedDisk::default());
+            let mut db = disk.open_log(NODE).unwrap();
+            for _ in 0..4 {
+                let mut acknowledged = db.last().next_index();
+                disk.cut_power_after(u32::try_from(rng.below(200)).unwrap());
+                while let count = match rng.below(100) {
+                    0 => 1000,
+                    1..10 => 100,
+                    _ => 1,
+                } && let entries =
+                    Vec::from_iter((acknowledged..acknowledged + count).map(entry))
+                    && db.append(&entries).is_ok()
+                {
+                    acknowledged += count;
+                }
+                drop(db);
+                disk.restore_power(&mut rng);
+                db = disk.open_log(NODE).unwrap();
+                let found = db.entries(..acknowledged).unwrap();
+                assert!(
+                    found.into_iter().eq((0..acknowledged).map(entry)),
+                    "seed {seed}"
+                );
+            }
         }
     }
 
@@ -259,7 +305,7 @@ mod tests {
         let mut lost = 0;
         for seed in 0..20 {
             let disk = SimulatedDisk::default();
-            let open = disk.open();
+            let open = disk.open(0);
             open.set_len(2).unwrap();
             open.write(0, b"a").unwrap();
             open.sync_data().unwrap();
@@ -269,7 +315,7 @@ mod tests {
             disk.restore_power(&mut SeededRng::new(seed));
             assert!(open.len().is_err(), "the old process is gone");
             let mut found = [0; 2];
-            disk.open().read(0, &mut found).unwrap();
+            disk.open(0).read(0, &mut found).unwrap();
             assert_eq!(found[0], b'a');
             lost += u32::from(found[1] != b'b');
         }

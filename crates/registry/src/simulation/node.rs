@@ -234,10 +234,10 @@ impl RegistryEnvironment for SimulatedMachine {
         // A new log is created under a temporary name, and then renamed.
         if self.disk.is_empty() {
             let unfinished = SimulatedDisk::default();
-            drop(LogDb::open_on(unfinished.open(), node)?);
+            drop(unfinished.open_log(node)?);
             self.disk.rename_from(&unfinished);
         }
-        LogDb::open_on(self.disk.open(), node)
+        self.disk.open_log(node)
     }
 
     fn disk_ready(&self) -> BoxFuture<'_, ()> {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use super::environment::RegistryEnvironment;
 use super::interrupted_install::{self, RepairError};
-use super::log_db::{LogDb, LogDbError};
+use super::log_db::LogDb;
+use super::log_error::LogDbError;
 use super::private_file;
 use super::snapshot::{SnapshotError, SnapshotFile};
 use crate::NodeId;
@@ -16,11 +17,12 @@ use crate::NodeId;
 /// One node's registry files, locked against other processes and readable only by their owner.
 ///
 /// ```text
-/// identity       the node's names and id as text; written once, before everything else
-/// lock           held while the node runs
-/// registry.redb  Raft's log, vote and commit index
-/// registry.mark  the number of the last transaction in it
-/// snapshot       the table at one log index; replaced atomically
+/// identity          the node's names and id as text; written once, before everything else
+/// lock              held while the node runs
+/// registry.redb     Raft's log, vote and commit index
+/// registry.journal  the latest entries of that log
+/// registry.mark     the number of the last transaction in either
+/// snapshot          the table at one log index; replaced atomically
 /// ```
 #[derive(Debug)]
 pub(crate) struct DataDir {

@@ -11,7 +11,8 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 use tokio::task::{JoinError, spawn_blocking};
 
-use super::log_db::{LogDb, LogDbError};
+use super::log_db::LogDb;
+use super::log_error::LogDbError;
 
 /// What the registry needs from the system, apart from the network and the clock. A simulation
 /// substitutes seeded randomness and its own disk.
@@ -22,13 +23,14 @@ pub trait RegistryEnvironment: fmt::Debug + Send + Sync + 'static {
     /// Opens the log at `path`, or creates one for `node`.
     #[expect(private_interfaces, reason = "only this crate calls or overrides it")]
     fn open_log(self: Arc<Self>, path: &Path, node: u64) -> Result<LogDb, LogDbError> {
-        LogDb::open_with(path, node, |builder| {
-            let file = FileBackend::new(File::options().read(true).write(true).open(path)?);
-            builder.create_with_backend(CheckedFile {
-                file,
-                environment: self,
-            })
-        })
+        let wrap = |file| CheckedFile {
+            file: FileBackend::new(file),
+            environment: Arc::clone(&self),
+        };
+        let open = |builder: redb::Builder| {
+            builder.create_with_backend(wrap(File::options().read(true).write(true).open(path)?))
+        };
+        LogDb::open_with(path, node, open, wrap)
     }
 
     /// Pending while a simulated disk is stalled. A real one blocks the write instead.
@@ -64,7 +66,7 @@ impl RegistryEnvironment for OsEnvironment {
     }
 }
 
-/// The log's file on a simulated disk. It is never synced, because the real machine stays up.
+/// A file of the log on a simulated disk. It is never synced, because the real machine stays up.
 #[derive(Debug)]
 struct CheckedFile<E: ?Sized> {
     file: FileBackend,

@@ -189,6 +189,24 @@ async fn a_data_directory_is_written_and_read_as_before() {
 }
 
 #[test]
+fn a_journal_is_written_and_read_as_before() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("registry.redb");
+    let mut log = LogDb::open(&path, NODE).unwrap();
+    log.purge(log_id(0)).unwrap();
+    log.append(&entries()).unwrap();
+    drop(log);
+    let journal = path.with_extension("journal");
+    let mut present = fs::read(&journal).unwrap();
+    present.truncate(present.iter().rposition(|byte| *byte != 0).unwrap() + 1);
+    let golden = golden::read("registry.journal", &present);
+    assert_eq!(present, golden);
+    fs::write(&journal, golden).unwrap();
+    let log = LogDb::open(&path, NODE).unwrap();
+    assert_eq!(log.entries(..).unwrap(), entries());
+}
+
+#[test]
 fn entries_are_sent_and_read_as_before() {
     let request = pb::AppendEntriesRequest {
         vote: Some(Vote::new_committed(3, NODE).into()),

@@ -1,6 +1,7 @@
 //! Makes the log and the snapshot fit together after a crash between their two writes.
 
-use super::log_db::{LogDb, LogDbError};
+use super::log_db::LogDb;
+use super::log_error::LogDbError;
 use super::snapshot::{SnapshotError, SnapshotFile};
 use crate::NodeId;
 

@@ -1,15 +1,20 @@
-//! The Raft log in a redb file, and the mark that detects a lost last transaction.
+//! The Raft log in a redb file.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File};
 use std::ops::{Bound, RangeBounds};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::{fs, io};
 
+use openraft::LogIdOptionExt;
 use prost::Message;
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::backends::FileBackend;
+use redb::{
+    Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction,
+};
 
+use super::journal::Journal;
+use super::log_error::LogDbError;
+use super::mark::HighWaterMark;
 use super::private_file;
 use super::snapshot::SnapshotFile;
 use crate::pb::peer as pb;
@@ -17,13 +22,18 @@ use crate::raft::codec::InvalidMessage;
 use crate::raft::type_config::{LogEntry, LogId, Vote};
 
 /// Raft's log, vote and commit index in one redb file. Each change is one durable transaction.
+/// A small append goes to the [`Journal`] instead, and into redb with the next transaction there.
 ///
 /// All methods block, so a dedicated thread owns it; see [`super::LogStore`].
 #[derive(Debug)]
 pub(crate) struct LogDb {
     db: Database,
-    /// The last value passed to `save_committed`. It is written with the next change, or by
-    /// [`LogDb::flush_committed`]. It only shortens the replay after a restart, so a stale value on
+    /// `None` after a failed write, whose outcome is unknown.
+    journal: Option<Journal>,
+    /// The end of the log, which only the journal has on disk.
+    journaled: Vec<LogEntry>,
+    /// The last value passed to `save_committed`. It is written with redb's next transaction, or by
+    /// [`LogDb::flush`]. It only shortens the replay after a restart, so a stale value on
     /// disk is safe, and a registration need not wait for another fsync.
     committed: Option<LogId>,
     committed_is_dirty: bool,
@@ -41,34 +51,7 @@ pub(crate) struct LogDb {
     failure: OnceLock<String>,
 }
 
-/// Why the log cannot be read or written.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LogDbError {
-    #[error(transparent)]
-    Db(#[from] redb::Error),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("a record of the log is invalid: {0}")]
-    Record(#[from] InvalidMessage),
-    #[error("the log has format {found}, but this version supports only {FORMAT}")]
-    Format { found: u64 },
-    #[error("the log belongs to node {found:x}")]
-    ForeignNode { found: u64 },
-    #[error("the log has a hole: {count} entries from {first} to {last}")]
-    Hole { count: u64, first: u64, last: u64 },
-    #[error("the log is truncated: the last transaction is {found}, but {expected} was written")]
-    Truncated { found: u64, expected: u64 },
-    #[error("the file is missing, but {0} exists")]
-    FileMissing(String),
-    #[error("{path}: {error}")]
-    Mark { path: PathBuf, error: io::Error },
-    #[error("the log lacks the record {0:?}")]
-    Missing(&'static str),
-    #[error("{0}")]
-    Earlier(String),
-}
-
-const FORMAT: u64 = 1;
+pub(super) const FORMAT: u64 = 1;
 /// Enough for the log between two snapshots. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -92,14 +75,16 @@ const KEY_TRANSACTION: &str = "transaction";
 impl LogDb {
     /// Opens the log at `path`, or creates one for `node`.
     pub(crate) fn open(path: &Path, node: u64) -> Result<Self, LogDbError> {
-        Self::open_with(path, node, |builder| builder.open(path))
+        Self::open_with(path, node, |builder| builder.open(path), FileBackend::new)
     }
 
-    /// Like [`Self::open`], with a function that opens the file once it exists.
-    pub(super) fn open_with(
+    /// Like [`Self::open`], with a function that opens the file once it exists, and one that wraps
+    /// the journal's.
+    pub(super) fn open_with<J: StorageBackend>(
         path: &Path,
         node: u64,
         open: impl FnOnce(redb::Builder) -> Result<Database, redb::DatabaseError>,
+        wrap: impl FnOnce(File) -> J,
     ) -> Result<Self, LogDbError> {
         let mark = path.with_extension("mark");
         if !path.try_exists()? {
@@ -109,10 +94,11 @@ impl LogDb {
             }
             let (file, temporary) = create_temporary(path, |db| prepare(db, node))?;
             private_file::commit(&file, &temporary, path)?;
-            private_file::sync_directory(path)?;
         }
         let db = open(builder()).map_err(redb::Error::from)?;
-        let mut log = Self::read(db, node)?;
+        let journal = private_file::open(&path.with_extension("journal"))?;
+        private_file::sync_directory(path)?;
+        let mut log = Self::read(db, wrap(journal), node)?;
         log.check_end(&mark)?;
         Ok(log)
     }
@@ -136,19 +122,25 @@ impl LogDb {
 
     /// Opens the log in `file`, or creates one for `node` if the file is empty.
     #[cfg(test)]
-    pub(crate) fn open_on(file: impl redb::StorageBackend, node: u64) -> Result<Self, LogDbError> {
-        let is_new = file.len().map_err(redb::Error::from)? == 0;
+    pub(crate) fn open_on(
+        file: impl StorageBackend,
+        journal: impl StorageBackend,
+        node: u64,
+    ) -> Result<Self, LogDbError> {
+        let is_new = file.len()? == 0;
         let db = builder().create_with_backend(file);
         let db = db.map_err(redb::Error::from)?;
         if is_new {
             prepare(&db, node)?;
         }
-        Self::read(db, node)
+        Self::read(db, journal, node)
     }
 
-    fn read(db: Database, node: u64) -> Result<Self, LogDbError> {
+    fn read(db: Database, journal: impl StorageBackend, node: u64) -> Result<Self, LogDbError> {
         let mut log = Self {
             db,
+            journal: None,
+            journaled: Vec::new(),
             committed: None,
             committed_is_dirty: false,
             last: None,
@@ -159,11 +151,11 @@ impl LogDb {
             mark: None,
             failure: OnceLock::new(),
         };
-        log.load(node)?;
+        log.load(journal, node)?;
         Ok(log)
     }
 
-    fn load(&mut self, node: u64) -> Result<(), LogDbError> {
+    fn load(&mut self, journal: impl StorageBackend, node: u64) -> Result<(), LogDbError> {
         match self.number(KEY_FORMAT)? {
             Some(FORMAT) => {}
             Some(found) => return Err(LogDbError::Format { found }),
@@ -177,7 +169,10 @@ impl LogDb {
         self.committed = self.record::<pb::LogId>(KEY_COMMITTED)?.map(Into::into);
         self.purged = self.record::<pb::LogId>(KEY_PURGED)?.map(Into::into);
         self.lost = self.record::<pb::LogId>(KEY_LOST)?.map(Into::into);
-        self.transaction = self.number(KEY_TRANSACTION)?.unwrap_or(0);
+        let in_redb = self.number(KEY_TRANSACTION)?.unwrap_or(0);
+        let (journal, journaled) = Journal::open(journal, in_redb)?;
+        self.transaction = in_redb + journal.used as u64;
+        (self.journal, self.journaled) = (Some(journal), journaled);
         self.read_vote()?;
         self.last = self.check_entries()?.or(self.purged);
         Ok(())
@@ -185,18 +180,11 @@ impl LogDb {
 
     /// Decodes every entry and checks for gaps. Returns the id of the last one.
     fn check_entries(&self) -> Result<Option<LogId>, LogDbError> {
-        let read = self.db.begin_read().map_err(redb::Error::from)?;
-        let table = read.open_table(LOG).map_err(redb::Error::from)?;
-        let (mut first, mut count, mut last) = (None, 0, None);
-        for record in table.iter().map_err(redb::Error::from)? {
-            let (index, bytes) = record.map_err(redb::Error::from)?;
-            first.get_or_insert_with(|| index.value());
-            last = Some(decode_entry(bytes.value())?.log_id);
-            count += 1;
-        }
-        let (Some(first), Some(last)) = (first, last) else {
+        let entries = self.entries(..)?;
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Ok(None);
         };
+        let (first, last, count) = (first.log_id.index, last.log_id, entries.len() as u64);
         let expected = self.purged.map_or(0, |purged| purged.index + 1);
         if first != expected || last.index.checked_sub(first).map(|span| span + 1) != Some(count) {
             let last = last.index;
@@ -245,16 +233,20 @@ fn prepare(db: &Database, node: u64) -> Result<(), LogDbError> {
 
 impl LogDb {
     pub(crate) fn append(&mut self, entries: &[LogEntry]) -> Result<(), LogDbError> {
-        self.write(|write| {
-            let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
-            for entry in entries {
-                let bytes = pb::Entry::from(entry).encode_to_vec();
-                table
-                    .insert(entry.log_id.index, bytes.as_slice())
-                    .map_err(redb::Error::from)?;
-            }
-            Ok(())
-        })?;
+        let (number, next) = (self.transaction + 1, self.last.next_index());
+        let follows = entries.first().is_some_and(|it| it.log_id.index == next);
+        let mut journal = self.journal.take();
+        let is_journaled = match &mut journal {
+            Some(journal) if follows => journal.append(number, entries)?,
+            _ => false,
+        };
+        self.journal = journal;
+        if is_journaled {
+            self.journaled.extend_from_slice(entries);
+            self.end_transaction()?;
+        } else {
+            self.write(|write| insert(write, entries))?;
+        }
         if let Some(entry) = entries.last() {
             self.last = Some(entry.log_id);
         }
@@ -317,6 +309,12 @@ impl LogDb {
             let (_, bytes) = record.map_err(redb::Error::from)?;
             entries.push(decode_entry(bytes.value())?);
         }
+        let journaled = self.journaled.iter();
+        entries.extend(
+            journaled
+                .filter(|it| range.contains(&it.log_id.index))
+                .cloned(),
+        );
         Ok(entries)
     }
 
@@ -329,6 +327,7 @@ impl LogDb {
         self.purged
     }
 
+    /// The last entry in redb.
     fn last_entry(&self) -> Result<Option<LogId>, LogDbError> {
         let read = self.db.begin_read().map_err(redb::Error::from)?;
         let table = read.open_table(LOG).map_err(redb::Error::from)?;
@@ -361,12 +360,13 @@ impl LogDb {
         path: &Path,
         open: impl FnOnce(&Path, u64) -> Result<Self, LogDbError>,
     ) -> Result<(), LogDbError> {
-        self.flush_committed()?;
+        self.flush()?;
         let node = self
             .number(KEY_NODE)?
             .ok_or(LogDbError::Missing(KEY_NODE))?;
         let (file, temporary) = create_temporary(path, |db| Ok(self.copy_to(db)?))?;
         let mut copy = open(&temporary, node)?;
+        copy.journal.iter().try_for_each(Journal::erase)?;
         private_file::commit(&file, &temporary, path)?;
         copy.snapshot = self.snapshot.take();
         *self = copy;
@@ -412,21 +412,21 @@ impl LogDb {
         self.committed
     }
 
-    /// True if [`Self::flush_committed`] has something to write.
-    pub(crate) fn committed_is_dirty(&self) -> bool {
-        self.committed_is_dirty
+    /// True if [`Self::flush`] has something to write, and the last write has not failed.
+    pub(crate) fn wants_flush(&self) -> bool {
+        self.is_dirty() && self.journal.is_some()
     }
 
-    pub(crate) fn flush_committed(&mut self) -> Result<(), LogDbError> {
-        if self.committed_is_dirty {
+    fn is_dirty(&self) -> bool {
+        self.committed_is_dirty || !self.journaled.is_empty()
+    }
+
+    /// Writes the commit index and the journal's entries to redb.
+    pub(crate) fn flush(&mut self) -> Result<(), LogDbError> {
+        if self.is_dirty() {
             self.write(|_| Ok(()))?;
         }
         Ok(())
-    }
-
-    /// Skips writing the commit index until it changes again.
-    pub(crate) fn clear_dirty(&mut self) {
-        self.committed_is_dirty = false;
     }
 
     /// The node's cluster id, if it has one yet.
@@ -494,8 +494,10 @@ impl LogDb {
         &mut self,
         change: impl FnOnce(&WriteTransaction) -> Result<(), LogDbError>,
     ) -> Result<(), LogDbError> {
+        let journal = self.journal.take();
         // Durability is redb's default: the commit returns after fsync.
         let write = self.db.begin_write().map_err(redb::Error::from)?;
+        insert(&write, &self.journaled)?;
         change(&write)?;
         if self.committed_is_dirty {
             let committed = self.committed.map(|id| pb::LogId::from(id).encode_to_vec());
@@ -505,9 +507,15 @@ impl LogDb {
         put(&write, KEY_TRANSACTION, &transaction.to_le_bytes())?;
         write.commit().map_err(redb::Error::from)?;
         self.committed_is_dirty = false;
-        self.transaction = transaction;
+        self.journaled.clear();
+        self.journal = journal.map(Journal::emptied);
+        self.end_transaction()
+    }
+
+    fn end_transaction(&mut self) -> Result<(), LogDbError> {
+        self.transaction += 1;
         if let Some(mark) = &self.mark {
-            mark.raise(transaction)?;
+            mark.raise(self.transaction)?;
         }
         Ok(())
     }
@@ -544,6 +552,17 @@ fn put(write: &WriteTransaction, key: &str, value: &[u8]) -> Result<(), LogDbErr
     Ok(())
 }
 
+fn insert(write: &WriteTransaction, entries: &[LogEntry]) -> Result<(), LogDbError> {
+    let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
+    for entry in entries {
+        let bytes = pb::Entry::from(entry).encode_to_vec();
+        table
+            .insert(entry.log_id.index, bytes.as_slice())
+            .map_err(redb::Error::from)?;
+    }
+    Ok(())
+}
+
 fn purge(write: &WriteTransaction, log_id: LogId) -> Result<(), LogDbError> {
     put(write, KEY_PURGED, &pb::LogId::from(log_id).encode_to_vec())?;
     let mut table = write.open_table(LOG).map_err(redb::Error::from)?;
@@ -569,109 +588,5 @@ fn is_empty((start, end): &(Bound<u64>, Bound<u64>)) -> bool {
         Bound::Included(last) => first > *last,
         Bound::Excluded(end) => first >= *end,
         Bound::Unbounded => false,
-    }
-}
-
-// === high-water mark ===
-
-/// The number of the log's last durable transaction, stored in a separate file.
-///
-/// After a crash, redb treats a damaged last transaction as incomplete and falls back to the
-/// previous one. Raft would then lose a vote or an entry that it has already acknowledged. The mark
-/// detects this.
-///
-/// It is written after each transaction and never synced. It survives a killed process. After a
-/// power loss it may name an earlier transaction, which weakens the check but never rejects a valid
-/// log.
-#[derive(Debug)]
-struct HighWaterMark {
-    file: File,
-}
-
-/// The number in big-endian order, followed by its CRC-32.
-const MARK_LENGTH: usize = 8 + 4;
-
-impl HighWaterMark {
-    /// Opens the mark at `path` and returns its value. Creates it with `number` if it is missing.
-    ///
-    /// # Errors
-    ///
-    /// If the file cannot be read or written, or is damaged.
-    fn open(path: &Path, number: u64) -> io::Result<(Self, u64)> {
-        let open = OpenOptions::new().read(true).write(true).open(path);
-        match open {
-            Ok(file) => {
-                let number = read_mark(&file)?;
-                Ok((Self { file }, number))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok((Self::create(path, number)?, number))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Creates the file under a temporary name, so a crash leaves either a complete one or none.
-    fn create(path: &Path, number: u64) -> io::Result<Self> {
-        let temporary = path.with_extension("mark-new");
-        let file = private_file::create(&temporary)?;
-        let mark = Self { file };
-        mark.raise(number)?;
-        private_file::commit(&mark.file, &temporary, path)?;
-        private_file::sync_directory(path)?;
-        Ok(mark)
-    }
-
-    /// Records that transaction `number` is on disk.
-    fn raise(&self, number: u64) -> io::Result<()> {
-        let number = number.to_be_bytes();
-        let mut bytes = [0; MARK_LENGTH];
-        bytes[..8].copy_from_slice(&number);
-        bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_be_bytes());
-        private_file::before_write()?;
-        self.file.write_all_at(&bytes, 0)
-    }
-}
-
-fn read_mark(file: &File) -> io::Result<u64> {
-    let damaged = || {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "it contains no transaction number",
-        )
-    };
-    if file.metadata()?.len() != MARK_LENGTH as u64 {
-        return Err(damaged());
-    }
-    let mut bytes = [0; MARK_LENGTH];
-    file.read_exact_at(&mut bytes, 0)?;
-    let (number, crc) = bytes.split_first_chunk::<8>().ok_or_else(damaged)?;
-    if crc != crc32fast::hash(number).to_be_bytes() {
-        return Err(damaged());
-    }
-    Ok(u64::from_be_bytes(*number))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mark_persists_and_detects_damage() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("mark");
-        let (mark, number) = HighWaterMark::open(&path, 5).unwrap();
-        assert_eq!(number, 5);
-        mark.raise(6).unwrap();
-        assert_eq!(HighWaterMark::open(&path, 9).unwrap().1, 6);
-        let bytes = fs::read(&path).unwrap();
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            fs::write(&path, &damaged).unwrap();
-            HighWaterMark::open(&path, 9).unwrap_err();
-            fs::write(&path, &bytes[..at]).unwrap();
-            HighWaterMark::open(&path, 9).unwrap_err();
-        }
     }
 }

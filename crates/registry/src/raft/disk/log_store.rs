@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use std::fs::File;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -21,7 +20,8 @@ use tokio::time::{Instant, timeout};
 
 use super::data_dir::LOG;
 use super::environment::RegistryEnvironment;
-use super::log_db::{LogDb, LogDbError};
+use super::log_db::LogDb;
+use super::log_error::LogDbError;
 use super::snapshot::SnapshotFile;
 use super::stall::DiskStall;
 use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
@@ -35,8 +35,7 @@ use crate::raft::type_config::{LogEntry, LogId, StorageError, TypeConfig, Vote};
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     jobs: JobRunner,
-    /// Raft's latest commit index, for readers that must not wait for the disk.
-    committed: Arc<AtomicU64>,
+    committed: Arc<Mutex<CommitIndex>>,
     /// Raft's latest vote. It is set before any other node can learn of that vote.
     vote: Arc<Mutex<Option<Vote>>>,
     /// The last entries on the disk. Raft reads each again at once, to replicate and to apply it.
@@ -48,6 +47,25 @@ pub(crate) struct LogStore {
     pub(crate) stall: DiskStall,
     snapshot: Option<SnapshotFile>,
     lost: Option<LogId>,
+}
+
+/// Raft's latest commit index since the start. The storage thread fetches it before each job.
+#[derive(Debug, Default)]
+struct CommitIndex {
+    latest: Option<LogId>,
+    /// Whether that thread will wake up by itself, to flush.
+    is_flush_due: bool,
+}
+
+impl CommitIndex {
+    /// Passes the index to `db`. Returns whether that has something to flush.
+    fn pass_to(&mut self, db: &mut LogDb) -> bool {
+        if self.latest.is_some() {
+            db.save_committed(self.latest);
+        }
+        self.is_flush_due = db.wants_flush();
+        self.is_flush_due
+    }
 }
 
 /// Where jobs run.
@@ -73,7 +91,7 @@ enum Job {
 #[error("the storage thread has ended")]
 struct Ended;
 
-/// How long the committed index may lag on disk while nothing else is written.
+/// How long redb may lack the commit index and the journal's entries while the log is idle.
 const FLUSH_DELAY: Duration = Duration::from_millis(100);
 const TAIL_ENTRIES: usize = 8;
 
@@ -83,11 +101,11 @@ impl LogStore {
     pub(crate) fn start(db: LogDb, lock: File) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
         let store = Self::new(JobRunner::Thread(jobs), &db);
-        let stall = store.stall.clone();
+        let (stall, committed) = (store.stall.clone(), Arc::clone(&store.committed));
         thread::Builder::new()
             .name("registry-log".to_owned())
             .spawn(move || {
-                let closer = run(db, &queue, &stall);
+                let closer = run(db, &queue, &stall, &committed);
                 drop(lock);
                 if let Some(closer) = closer {
                     let _ = closer.send(());
@@ -104,9 +122,9 @@ impl LogStore {
     ) -> Self {
         let (jobs, queue) = unbounded_channel();
         let store = Self::new(JobRunner::Task(jobs), &db);
-        let stall = store.stall.clone();
+        let (stall, committed) = (store.stall.clone(), Arc::clone(&store.committed));
         tokio::spawn(async move {
-            let closer = run_task(db, queue, &stall, &*environment).await;
+            let closer = run_task(db, queue, &stall, &committed, &*environment).await;
             drop(lock);
             if let Some(closer) = closer {
                 let _ = closer.send(());
@@ -143,7 +161,10 @@ impl LogStore {
 
     /// The latest commit index since the start, or 0.
     pub(crate) fn committed(&self) -> u64 {
-        self.committed.load(Ordering::Relaxed)
+        self.committed
+            .lock()
+            .latest
+            .map_or(0, |log_id| log_id.index)
     }
 
     /// The vote that this node holds. Raft's metrics can show an earlier one.
@@ -244,13 +265,16 @@ async fn run_task(
     mut db: LogDb,
     mut queue: UnboundedReceiver<Job>,
     stall: &DiskStall,
+    committed: &Mutex<CommitIndex>,
     environment: &dyn RegistryEnvironment,
 ) -> Option<oneshot::Sender<()>> {
     let closer = loop {
-        let job = match db.committed_is_dirty() {
+        let is_flush_due = committed.lock().pass_to(&mut db);
+        let job = match is_flush_due {
             true => timeout(FLUSH_DELAY, queue.recv()).await,
             false => Ok(queue.recv().await),
         };
+        committed.lock().pass_to(&mut db);
         match job.unwrap_or_else(|_| Some(Job::Write(Box::new(flush)))) {
             Some(Job::Read(job)) => job(&mut db),
             Some(Job::Write(job)) => {
@@ -273,13 +297,16 @@ fn run(
     mut db: LogDb,
     queue: &mpsc::Receiver<Job>,
     stall: &DiskStall,
+    committed: &Mutex<CommitIndex>,
 ) -> Option<oneshot::Sender<()>> {
     loop {
-        let job = if db.committed_is_dirty() {
+        let is_flush_due = committed.lock().pass_to(&mut db);
+        let job = if is_flush_due {
             queue.recv_timeout(FLUSH_DELAY)
         } else {
             queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
         };
+        committed.lock().pass_to(&mut db);
         match job {
             Ok(Job::Read(job) | Job::Write(job)) => stall.during(|| job(&mut db)),
             Err(RecvTimeoutError::Timeout) => stall.during(|| flush(&mut db)),
@@ -295,16 +322,15 @@ fn run(
     }
 }
 
-/// Writes the commit index. A failure loses no data, so it is left to the next append to stop Raft.
+/// Brings redb up to date. A failure loses no data, so it is left to the next append to stop Raft.
 fn flush(db: &mut LogDb) {
-    if let Err(error) = db.flush_committed() {
+    if let Err(error) = db.flush() {
         let error = db.with_cause(error);
         tracing::warn!(
             event = "commit_index_write_failed",
             %error,
             "Cannot write the committed index"
         );
-        db.clear_dirty();
     }
 }
 
@@ -358,11 +384,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let index = committed.map_or(0, |log_id| log_id.index);
-        self.committed.store(index, Ordering::Relaxed);
-        let job = Job::Read(Box::new(move |db| db.save_committed(committed)));
+        let mut shared = self.committed.lock();
+        shared.latest = committed;
+        if shared.is_flush_due {
+            return Ok(());
+        }
         self.jobs
-            .send(job)
+            .send(Job::Read(Box::new(|_| {})))
             .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
     }
 
@@ -470,7 +498,11 @@ mod tests {
         let disk = FullDisk::default();
         let is_full = Arc::clone(&disk.is_full);
         let lock = tempfile::tempfile().unwrap();
-        let store = LogStore::start(LogDb::open_on(disk, 1).unwrap(), lock).unwrap();
+        let store = LogStore::start(
+            LogDb::open_on(disk, InMemoryBackend::new(), 1).unwrap(),
+            lock,
+        )
+        .unwrap();
         is_full.store(true, Ordering::Relaxed);
         for _ in 0..2 {
             let error = store.call(LogDb::next_boot).await.unwrap_err().to_string();

@@ -9,9 +9,9 @@ use std::path::Path;
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// Opens or creates a file for writing, and keeps its contents.
+/// Opens or creates a file for reading and writing, and keeps its contents.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
-    options().truncate(false).open(path)
+    options().read(true).truncate(false).open(path)
 }
 
 /// Opens or creates a file for writing, and truncates it.

@@ -13,7 +13,7 @@ use super::data_dir::{
     first_snapshot, io_error, log_error, snapshot_error,
 };
 use super::environment::{OsEnvironment, RegistryEnvironment};
-use super::log_db::LogDbError;
+use super::log_error::LogDbError;
 use super::snapshot::SnapshotFile;
 use super::{private_file, snapshot};
 use crate::NodeId;
@@ -102,8 +102,14 @@ impl RecoveryDir {
     fn back_up(&self) -> io::Result<()> {
         let copy = self.backup_dir();
         private_file::make_directory(&copy)?;
-        let mark = Path::new(LOG).with_extension("mark");
-        for name in [IDENTITY.as_ref(), LOG.as_ref(), &*mark, SNAPSHOT.as_ref()] {
+        let [journal, mark] = ["journal", "mark"].map(|it| Path::new(LOG).with_extension(it));
+        for name in [
+            IDENTITY.as_ref(),
+            LOG.as_ref(),
+            &*journal,
+            &*mark,
+            SNAPSHOT.as_ref(),
+        ] {
             let (from, to) = (self.path.join(name), copy.join(name));
             if from.try_exists()? {
                 fs::copy(from, &to)?;

@@ -218,8 +218,9 @@ fn copy_as_if_killed(path: &Path) -> PathBuf {
     fs::create_dir_all(&dir).unwrap();
     let copy = dir.join("log");
     fs::copy(path, &copy).unwrap();
-    let mark = |log: &Path| log.with_extension("mark");
-    fs::copy(mark(path), mark(&copy)).unwrap();
+    for part in ["journal", "mark"] {
+        fs::copy(path.with_extension(part), copy.with_extension(part)).unwrap();
+    }
     copy
 }
 
@@ -240,7 +241,7 @@ proptest! {
             // May lag behind, never run ahead.
             prop_assert!(reopened.committed() <= db.committed());
         }
-        db.flush_committed().unwrap();
+        db.flush().unwrap();
         let reopened = LogDb::open(&copy_as_if_killed(&path), NODE).unwrap();
         prop_assert_eq!(reopened.committed(), db.committed());
     }
@@ -278,6 +279,59 @@ proptest! {
             prop_assert_eq!(db.read_vote().unwrap(), Some(Vote::new(3, NODE)));
         }
     }
+}
+
+#[test]
+fn a_journal_that_lacks_an_entry_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log");
+    let mut db = LogDb::open(&path, NODE).unwrap();
+    for index in 0..3 {
+        db.append(&[entry(1, index)]).unwrap();
+    }
+    let intact = fs::read(path.with_extension("journal")).unwrap();
+    let with = |journal: &[u8], has_mark: bool| {
+        let copy = copy_as_if_killed(&path);
+        fs::write(copy.with_extension("journal"), journal).unwrap();
+        if !has_mark {
+            fs::remove_file(copy.with_extension("mark")).unwrap();
+        }
+        LogDb::open(&copy, NODE).map(|db| db.last())
+    };
+    let without = |name: &[u8]| {
+        let mut damaged = intact.clone();
+        damaged[intact.windows(2).rposition(|it| it == name).unwrap()] ^= 1;
+        damaged
+    };
+    assert_eq!(with(&intact, true).unwrap(), Some(log_id(1, 2)));
+    // The mark can lag after a power loss, but a later record still shows the damage.
+    for (journal, has_mark) in [
+        (vec![], true),
+        (without(b"n2"), true),
+        (without(b"n1"), false),
+    ] {
+        let error = with(&journal, has_mark).unwrap_err().to_string();
+        assert!(error.starts_with("the log is truncated"), "{error}");
+    }
+}
+
+#[test]
+fn scrubbing_leaves_no_purged_entry_in_any_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log");
+    let has_entry = || {
+        let mut files = fs::read_dir(&dir).unwrap();
+        files.any(|file| {
+            let bytes = fs::read(file.unwrap().path()).unwrap();
+            bytes.windows(11).any(|it| it == b"example.org")
+        })
+    };
+    let mut db = LogDb::open(&path, NODE).unwrap();
+    db.append(&[entry(1, 0)]).unwrap();
+    db.purge(log_id(1, 0)).unwrap();
+    assert!(has_entry());
+    db.scrub(&path, LogDb::open).unwrap();
+    assert!(!has_entry());
 }
 
 #[test]
