@@ -1,6 +1,7 @@
 //! The state that all parts of a node's registry share, and how it is opened.
 
 use std::fmt::Display;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,8 +25,8 @@ use crate::raft::disk::{
 };
 use crate::raft::runtime::with_seed;
 use crate::raft::wire::{
-    Addresses, CallStreams, ChannelKind, Channels, Clearance, Network, NodeIdentity, Permission,
-    Reachability,
+    Addresses, CallStreams, ChannelKind, Channels, Clearance, EarlyCommit, Network, NodeIdentity,
+    Permission, Reachability,
 };
 use crate::raft::{Raft, RaftMember, Replica, StoredMembership, Vote};
 use crate::table::CommandBatch;
@@ -34,7 +35,10 @@ use crate::{ClusterId, NodeId};
 
 /// Shared handles to Raft, the replica, storage and peer connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Core {
+pub(crate) struct Core(Arc<CoreState>);
+
+/// What the clones of a [`Core`] share.
+pub(crate) struct CoreState {
     pub(crate) config: Arc<Config>,
     pub(crate) environment: Arc<dyn RegistryEnvironment>,
     pub(crate) identity: Arc<NodeIdentity>,
@@ -53,6 +57,7 @@ pub(crate) struct Core {
     pub(crate) channels: Arc<Channels>,
     pub(super) proposals: Arc<CallStreams<pb::ProposeRequest>>,
     pub(super) reads: Arc<CallStreams<pb::ReadIndexRequest>>,
+    pub(super) early_commit: Arc<EarlyCommit>,
     pub(crate) store: LogStore,
     pub(super) machine: StateMachine,
     pub(crate) quorum: Quorum,
@@ -109,6 +114,14 @@ impl LeaderHint {
 }
 
 // === impl Core ===
+
+impl Deref for Core {
+    type Target = CoreState;
+
+    fn deref(&self) -> &CoreState {
+        &self.0
+    }
+}
 
 impl Core {
     pub(crate) fn id(&self) -> NodeId {
@@ -419,11 +432,13 @@ impl Core {
             // It has neither voted nor acknowledged anything.
             clearance.grant(Permission::Request);
         }
+        let early_commit = Arc::new(EarlyCommit::new(Arc::clone(&replica)));
         let network = Network::new(
             Arc::clone(&channels),
             Arc::clone(&identity),
             Arc::clone(&addresses),
             clearance.clone(),
+            Arc::clone(&early_commit),
         );
         let peers = network.peers();
         let raft_config = raft_config(&config).map_err(|detail| OpenError::Start {
@@ -449,7 +464,7 @@ impl Core {
             path: path.clone(),
             detail: error.to_string(),
         })?;
-        Ok(Self {
+        Ok(Self(Arc::new(CoreState {
             identity,
             former_clusters: former.into(),
             last_boot,
@@ -470,6 +485,7 @@ impl Core {
             channels,
             proposals: Arc::default(),
             reads: Arc::default(),
+            early_commit,
             store,
             machine,
             hint: Arc::default(),
@@ -484,7 +500,7 @@ impl Core {
             profile: watch::Sender::default(),
             was_removed: Arc::default(),
             fatal: Arc::default(),
-        })
+        })))
     }
 }
 

@@ -1,6 +1,5 @@
 //! Requests to the leader, local or remote, with retries: log writes and read indexes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -13,7 +12,7 @@ use super::core::{Core, Leader, not_the_leader, write_status};
 use crate::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::membership_client::MembershipClient;
-use crate::raft::wire::Permission;
+use crate::raft::wire::{Permission, is_quorum};
 use crate::raft::{LogId, Vote};
 use crate::table::CommandBatch;
 use crate::timers::QUORUM_ROUND_TIMEOUT;
@@ -211,6 +210,15 @@ impl Core {
     /// Confirms with a quorum that this node leads. Returns the log index that a linearizable read
     /// must reflect.
     pub(crate) async fn read_index_local(&self, limit: Duration) -> Result<u64, Status> {
+        self.confirm_with(self.early_commit.offered(), limit).await
+    }
+
+    /// Confirms with a quorum that this node leads, and returns its commit index.
+    pub(crate) async fn confirm_leadership(&self, limit: Duration) -> Result<u64, Status> {
+        self.confirm_with(None, limit).await
+    }
+
+    async fn confirm_with(&self, offered: Option<LogId>, limit: Duration) -> Result<u64, Status> {
         let confirmed = tokio::select! {
             biased;
             Some(index) = async {
@@ -221,7 +229,7 @@ impl Core {
         };
         match confirmed {
             Err(_) => Err(Status::unavailable("no cluster quorum")),
-            Ok(Ok(log_id)) => Ok(self.index_to_read(log_id)),
+            Ok(Ok(log_id)) => Ok(self.index_to_read(log_id.max(offered))),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
                 Err(not_the_leader())
             }
@@ -233,15 +241,11 @@ impl Core {
     /// `vote` since the read began. If the two nodes are a quorum and this one still leads with that
     /// vote, nobody else was elected before the read. `None` otherwise.
     pub(crate) async fn read_index_with(&self, follower: NodeId, vote: Vote) -> Option<u64> {
-        let own = self.id().0;
+        let (own, offered) = (self.id().0, self.early_commit.offered());
         let committed = self.raft.with_raft_state(move |state| {
-            let is_majority = |voters: &BTreeSet<u64>| {
-                let witnesses = voters.iter().filter(|id| [own, follower.0].contains(id));
-                2 * witnesses.count() > voters.len()
-            };
             let membership = state.membership_state.effective().membership();
             let leads = state.server_state.is_leader() && *state.vote_ref() == vote;
-            let is_quorum = membership.get_joint_config().iter().all(is_majority);
+            let is_quorum = is_quorum(membership, [own, follower.0]);
             // Until a leader has committed an entry of its own, it does not know what is committed.
             let is_own = |entry: &LogId| entry.leader_id.term == vote.leader_id.term;
             state
@@ -251,7 +255,7 @@ impl Core {
         tokio::select! {
             biased;
             () = self.store.stall.until(self.config.timings.election_min) => None,
-            committed = committed => Some(self.index_to_read(Some(committed.ok()??))),
+            committed = committed => Some(self.index_to_read(Some(committed.ok()??).max(offered))),
         }
     }
 

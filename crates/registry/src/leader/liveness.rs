@@ -73,7 +73,7 @@ impl LeaseManager {
         // Confirm leadership after the renewal was sent. Any successor is then elected later, so
         // the full lease that it grants covers this one. A suspended or partitioned leader may
         // wrongly consider itself leader for a moment.
-        let index = self.core.read_index_local(QUORUM_ROUND_TIMEOUT).await?;
+        let index = self.core.confirm_leadership(QUORUM_ROUND_TIMEOUT).await?;
         // A leader that has just been elected may not have applied all of the log yet.
         let deadline = Instant::now() + QUORUM_ROUND_TIMEOUT;
         if self.core.wait_applied(index, deadline).await.is_err() {
@@ -197,7 +197,7 @@ impl LeaseManager {
     /// Commits the expiries, after confirming leadership: a partitioned leader misses the renewals
     /// of healthy nodes.
     async fn expire(&self, expired: Vec<(NodeId, Incarnation)>) {
-        if let Err(status) = self.core.read_index_local(QUORUM_ROUND_TIMEOUT).await {
+        if let Err(status) = self.core.confirm_leadership(QUORUM_ROUND_TIMEOUT).await {
             tracing::debug!(%status, "Cannot confirm leadership, postponing lease expiry");
             return;
         }

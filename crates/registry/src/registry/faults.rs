@@ -12,7 +12,7 @@ use crate::{NodeId, OnNoQuorum};
 impl Registry {
     /// This node's fault, and whether it has withdrawn.
     #[must_use]
-    pub const fn fitness(&self) -> &Fitness {
+    pub fn fitness(&self) -> &Fitness {
         &self.core.fitness
     }
 

@@ -4,6 +4,8 @@
 #[allow(clippy::unwrap_used)]
 mod api;
 #[allow(clippy::unwrap_used)]
+mod early_commit;
+#[allow(clippy::unwrap_used)]
 mod fixture;
 #[allow(clippy::unwrap_used)]
 mod members;

@@ -26,6 +26,7 @@ use super::addresses::Addresses;
 use super::call_streams::CallStreams;
 use super::channels::{ChannelKind, Channels};
 use super::clearance::{Clearance, Permission};
+use super::early_commit::EarlyCommit;
 use super::identity::NodeIdentity;
 use super::late_calls::LateCalls;
 use super::log_check::AcknowledgedIndexes;
@@ -45,6 +46,7 @@ pub(crate) struct Network {
     peers: Arc<Reachability>,
     acknowledged: Arc<AcknowledgedIndexes>,
     appends: Arc<CallStreams<pb::AppendEntriesRequest>>,
+    early_commit: Arc<EarlyCommit>,
 }
 
 /// openraft's client for one peer. Cheap to create, because [`Channels`] keeps the connection.
@@ -61,6 +63,8 @@ pub(crate) struct RaftPeer {
     is_new: bool,
     /// How much the next call may carry.
     append_bytes: usize,
+    /// The entry that the peer has just [committed early](EarlyCommit).
+    committed_early: Option<LogId>,
 }
 
 /// An `AppendEntries` call with entries. openraft gives each attempt one heartbeat, which a slow
@@ -101,6 +105,7 @@ impl Network {
         identity: Arc<NodeIdentity>,
         addresses: Arc<Addresses>,
         clearance: Clearance,
+        early_commit: Arc<EarlyCommit>,
     ) -> Self {
         Self {
             channels,
@@ -110,6 +115,7 @@ impl Network {
             peers: Arc::default(),
             acknowledged: Arc::default(),
             appends: Arc::default(),
+            early_commit,
         }
     }
 
@@ -132,6 +138,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             heartbeats: LateCalls::new(),
             is_new: true,
             append_bytes: MAX_APPEND_BYTES,
+            committed_early: None,
         }
     }
 }
@@ -153,17 +160,18 @@ impl RaftPeer {
         Some(self.network.identity.header(self.id))
     }
 
-    /// The call that sends `rpc`.
+    /// The call that sends `rpc`, with `offered` as its commit index if there is one.
     fn append_call(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
+        offered: Option<LogId>,
     ) -> Result<BoxFuture<'static, AppendResult>, Unreachable> {
         let request = pb::AppendEntriesRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
             previous: rpc.prev_log_id.map(Into::into),
             entries: rpc.entries.iter().map(Into::into).collect(),
-            committed: rpc.leader_commit.map(Into::into),
+            committed: offered.or(rpc.leader_commit).map(Into::into),
             acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
         let (id, channel) = (self.id, self.channel(ChannelKind::Raft)?);
@@ -199,20 +207,25 @@ impl RaftPeer {
                 && call.address == address
                 && Instant::now() < call.deadline
         });
+        // Stays `None` for a slow call, after which the peer needs the next heartbeat.
+        let mut offered = None;
         let call = match earlier {
             Some(call) => call,
             None if let Some(count) = entries_that_fit(&rpc.entries, self.append_bytes) => {
                 return Err(PayloadTooLarge::new_entries_hint(count as u64).into());
             }
-            None => AppendCall {
-                address,
-                vote: rpc.vote,
-                previous: rpc.prev_log_id,
-                last: rpc.entries.last().map(|entry| entry.log_id),
-                started: Instant::now(),
-                deadline: Instant::now() + append_time(&rpc.entries),
-                response: AbortOnDropHandle::new(tokio::spawn(self.append_call(rpc)?)),
-            },
+            None => {
+                offered = self.network.early_commit.offer(self.id, rpc);
+                AppendCall {
+                    address,
+                    vote: rpc.vote,
+                    previous: rpc.prev_log_id,
+                    last: rpc.entries.last().map(|entry| entry.log_id),
+                    started: Instant::now(),
+                    deadline: Instant::now() + append_time(&rpc.entries),
+                    response: AbortOnDropHandle::new(tokio::spawn(self.append_call(rpc, offered)?)),
+                }
+            }
         };
         let (last, started) = (call.last, call.started);
         let response = (&mut self.in_flight.insert(call).response).await;
@@ -220,7 +233,9 @@ impl RaftPeer {
         let in_time =
             self.append_bytes as f64 * (3 * heartbeat).div_duration_f64(started.elapsed());
         self.append_bytes = (in_time as usize).clamp(MIN_APPEND_BYTES, MAX_APPEND_BYTES);
-        Ok((response.map_err(|error| NetworkError::new(&error))?, last))
+        let response = response.map_err(|error| NetworkError::new(&error))?;
+        self.committed_early = offered.filter(|_| is_success(&response));
+        Ok((response, last))
     }
 
     /// Sends `rpc`, which has no entries. If its response takes longer than `limit`, the late response
@@ -230,11 +245,8 @@ impl RaftPeer {
         rpc: &AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> Result<Option<AppendResult>, Unreachable> {
-        let is_lasting = |result: &AppendResult| {
-            let outcome = result.as_ref().map(|it| append_outcome(*it.get_ref()));
-            matches!(outcome, Ok(Some(AppendEntriesResponse::Success)) | Err(_))
-        };
-        let (request, call) = ((rpc.vote, rpc.prev_log_id), self.append_call(rpc)?);
+        let is_lasting = |result: &AppendResult| result.is_err() || is_success(result);
+        let (request, call) = ((rpc.vote, rpc.prev_log_id), self.append_call(rpc, None)?);
         Ok(self.heartbeats.call(request, call, limit, is_lasting).await)
     }
 
@@ -299,10 +311,16 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         }
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (limit, is_new) = (option.hard_ttl(), std::mem::take(&mut self.is_new));
+        let is_known = |early: &mut LogId| Some(*early) == rpc.leader_commit;
+        if self.committed_early.take_if(is_known).is_some() && last.is_none() {
+            // This call would only announce the commit. openraft does not repeat it after an error.
+            let reason = AnyError::error("the peer has the commit index already");
+            return Err(NetworkError::new(&reason).into());
+        }
         let response = match last {
             // openraft confirms the leadership through new clients. Nothing waits behind that call,
             // so only the longer timeout of `SeededRuntime` applies.
-            None if is_new => Some((self.append_call(&rpc)?.await, None)),
+            None if is_new => Some((self.append_call(&rpc, None)?.await, None)),
             None => self.send_heartbeat(&rpc, limit).await?.map(|it| (it, None)),
             Some(_) => timeout(limit, self.send_entries(&rpc, limit))
                 .await
@@ -391,6 +409,11 @@ fn append_time(entries: &[LogEntry]) -> Duration {
         .first()
         .map_or(0, |entry| pb::Entry::from(entry).encoded_len());
     MAX_APPEND_TIME * (1 + size / MAX_APPEND_BYTES) as u32
+}
+
+fn is_success(result: &AppendResult) -> bool {
+    let outcome = result.as_ref().map(|it| append_outcome(*it.get_ref()));
+    matches!(outcome, Ok(Some(AppendEntriesResponse::Success)))
 }
 
 fn append_outcome(response: pb::AppendEntriesResponse) -> Option<AppendEntriesResponse<u64>> {
