@@ -51,7 +51,7 @@ pub(crate) struct LogDb {
     failure: OnceLock<String>,
 }
 
-pub(super) const FORMAT: u64 = 1;
+const FORMAT: u64 = 1;
 /// Enough for the log between two snapshots. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -158,7 +158,12 @@ impl LogDb {
     fn load(&mut self, journal: impl StorageBackend, node: u64) -> Result<(), LogDbError> {
         match self.number(KEY_FORMAT)? {
             Some(FORMAT) => {}
-            Some(found) => return Err(LogDbError::Format { found }),
+            Some(found) => {
+                return Err(LogDbError::Format {
+                    found,
+                    supported: FORMAT,
+                });
+            }
             None => return Err(LogDbError::Missing(KEY_FORMAT)),
         }
         match self.number(KEY_NODE)? {

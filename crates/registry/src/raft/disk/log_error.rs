@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::log_db::FORMAT;
 use crate::raft::codec::InvalidMessage;
 
 /// Why the log cannot be read or written.
@@ -15,8 +14,8 @@ pub(crate) enum LogDbError {
     Io(#[from] io::Error),
     #[error("a record of the log is invalid: {0}")]
     Record(#[from] InvalidMessage),
-    #[error("the log has format {found}, but this version supports only {FORMAT}")]
-    Format { found: u64 },
+    #[error("the log has format {found}, but this version supports only {supported}")]
+    Format { found: u64, supported: u64 },
     #[error("the log belongs to node {found:x}")]
     ForeignNode { found: u64 },
     #[error("the log has a hole: {count} entries from {first} to {last}")]
