@@ -28,7 +28,9 @@ fn start(keys: &str, tables: &str) -> Result<Cluster> {
 
 /// The values that `node` has stored for the declarations of `IRC`, as encoded.
 fn stored_marks(node: &Node) -> Result<BTreeSet<Vec<u8>>> {
-    let log = fs::read(node.config().data_dir.join("registry.redb"))?;
+    // Entries move from the first file to the second.
+    let read = |name| fs::read(node.config().data_dir.join(name));
+    let log = [read("registry.journal")?, read("registry.redb")?].concat();
     let mut marks = BTreeSet::new();
     for number in 1..=3 {
         let key = format!("declared/node{number}/{IRC}");
