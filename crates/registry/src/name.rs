@@ -75,11 +75,19 @@ impl Name {
     /// The prefixes that can stand for `domain`, each with the host that its node would have to
     /// serve.
     pub fn prefixes_of(domain: &DomainKey) -> impl Iterator<Item = (Self, &str)> {
+        Self::prefixes_under(domain, |_| true)
+    }
+
+    /// [`Self::prefixes_of`], for the hosts that are served.
+    pub(crate) fn prefixes_under(
+        domain: &DomainKey,
+        is_served: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = (Self, &str)> {
         let dots = domain.as_str().match_indices('.');
-        dots.filter_map(|(at, _)| {
+        dots.filter_map(move |(at, _)| {
             let (prefix, host) = domain.as_str().split_at(at);
-            let prefix = Self::of_prefix(DomainKey::read(prefix)?);
-            Some((prefix, host.strip_prefix('.')?))
+            let host = host.strip_prefix('.').filter(|host| is_served(host))?;
+            Some((Self::of_prefix(DomainKey::read(prefix)?), host))
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The component table: its queries, its row operations, and its conversion to and from snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 use std::iter;
 use std::sync::Arc;
 
@@ -84,13 +85,17 @@ impl RegistryTable {
             .map_or_else(ServedHosts::default, |row| Arc::clone(&row.hosts))
     }
 
+    /// The prefixes that resolve to `domain` on at least one node, each with its host.
+    fn prefixes_of<'a>(&self, domain: &'a DomainKey) -> impl Iterator<Item = (Name, &'a str)> {
+        let is_served = |host: &str| self.nodes.values().any(|node| node.hosts.contains(host));
+        Name::prefixes_under(domain, is_served)
+    }
+
     /// The names that resolve to `domain` on at least one node.
     pub(crate) fn names_of(&self, domain: &DomainKey) -> Vec<Name> {
-        let is_served = |host: &str| self.nodes.values().any(|node| node.hosts.contains(host));
-        let prefixes = Name::prefixes_of(domain).filter(|(_, host)| is_served(host));
         let itself = Name::of_domain(domain.clone());
         iter::once(itself)
-            .chain(prefixes.map(|(prefix, _)| prefix))
+            .chain(self.prefixes_of(domain).map(|(prefix, _)| prefix))
             .collect()
     }
 
@@ -102,7 +107,7 @@ impl RegistryTable {
             .iter()
             .map(|row| (name.clone(), row))
             .collect();
-        for (prefix, host) in Name::prefixes_of(domain) {
+        for (prefix, host) in self.prefixes_of(domain) {
             let serves = |row: &&ComponentRow| {
                 let node = self.node(row.node);
                 node.is_some_and(|node| node.hosts.contains(host))
@@ -134,6 +139,9 @@ impl RegistryTable {
         name: &Name,
         node: NodeId,
     ) -> Vec<(Name, ComponentRow)> {
+        if !self.absent.has_awaited() {
+            return Vec::new();
+        }
         let same = self.absent.awaited(name).iter();
         let domains = name.domains(&*self.hosts(node));
         let others = domains.iter().flat_map(|domain| self.awaited_at(domain));
@@ -174,7 +182,11 @@ impl RegistryTable {
             .map_or_else(|| row.key(), |record| record.instance.0);
         let name = self.node(node).map(|it| &it.name);
         let name = name.or_else(|| self.removed.get(&node));
-        format!("{}/{id}", name.map_or("", |it| it))
+        // `format!` would grow the string twice.
+        let name = name.map_or("", |it| it);
+        let mut text = String::with_capacity(name.len() + "/18446744073709551615".len());
+        let _infallible = write!(text, "{name}/{id}");
+        text
     }
 
     /// The result of a lookup: the rows reached at `domain`, and those that have it as their
@@ -199,7 +211,7 @@ impl RegistryTable {
     ) -> Vec<(&Name, &[ComponentRow])> {
         let mut found = Vec::from_iter(self.holders_by_node(name));
         for domain in name.domains(&*self.hosts(node)) {
-            for (prefix, host) in Name::prefixes_of(&domain) {
+            for (prefix, host) in self.prefixes_of(&domain) {
                 let serves = |(_, rows): &(_, &[ComponentRow])| {
                     let node = self.node(rows[0].node);
                     node.is_some_and(|node| node.hosts.contains(host))

@@ -76,13 +76,22 @@ impl Listing {
     /// Adds a connected instance. Copies the others only if a reader still has them.
     fn add(&mut self, row: &Registration, record: Option<InstanceRecord>) {
         let at = self.rows.partition_point(|it| key_of(it) < key_of(row));
-        Arc::make_mut(&mut self.rows).insert(at, row.clone());
+        insert(&mut self.rows, at, row.clone());
         if let Some(record) = record {
             let seat = RegisteredInstance::new(row.clone(), record, false);
             let at = (self.seats).partition_point(|it| seat_order(it) < seat_order(&seat));
-            Arc::make_mut(&mut self.seats).insert(at, seat);
+            insert(&mut self.seats, at, seat);
         }
     }
+}
+
+fn insert<T: Clone>(list: &mut Arc<Vec<T>>, at: usize, item: T) {
+    let list = Arc::make_mut(list);
+    if list.is_empty() {
+        // Most domains have one instance.
+        list.reserve_exact(1);
+    }
+    list.insert(at, item);
 }
 
 const fn key_of(row: &Registration) -> ConnectionKey {
@@ -285,12 +294,13 @@ impl Routes {
                 true => (&self.prefixes, None),
                 false => (&self.domains, row.record),
             };
-            if !is_rebuilt.contains_key(&name)
-                && let Some(mut listing) = index.get_mut(&name.domain)
-            {
-                listing.add(&row.registration, record);
-            } else if is_rebuilt.insert(name.clone(), true) != Some(true) {
-                set(index, name.domain.clone(), build_listing(table, &name));
+            match is_rebuilt.get_mut(&name) {
+                None => (index.entry(name.domain).or_default()).add(&row.registration, record),
+                Some(true) => {}
+                Some(is_rebuilt) => {
+                    *is_rebuilt = true;
+                    set(index, name.domain.clone(), build_listing(table, &name));
+                }
             }
         }
     }
