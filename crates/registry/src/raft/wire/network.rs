@@ -16,10 +16,10 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout};
 use tokio_stream::iter;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 use super::addresses::Addresses;
@@ -50,7 +50,6 @@ pub(crate) struct Network {
 }
 
 /// openraft's client for one peer. Cheap to create, because [`Channels`] keeps the connection.
-#[derive(Debug)]
 pub(crate) struct RaftPeer {
     id: u64,
     name: String,
@@ -68,8 +67,7 @@ pub(crate) struct RaftPeer {
 }
 
 /// An `AppendEntries` call with entries. openraft gives each attempt one heartbeat, which a slow
-/// link or disk may never meet. The call therefore continues, and the next attempt waits for it.
-#[derive(Debug)]
+/// link or disk may never meet. The next attempt therefore continues the call.
 struct AppendCall {
     /// A call to an address that the peer has left may never end.
     address: Option<Arc<str>>,
@@ -78,7 +76,8 @@ struct AppendCall {
     last: Option<LogId>,
     started: Instant,
     deadline: Instant,
-    response: AbortOnDropHandle<AppendResult>,
+    /// The mutex only makes it `Sync`.
+    response: Mutex<BoxFuture<'static, AppendResult>>,
 }
 
 type AppendResult = Result<tonic::Response<pb::AppendEntriesResponse>, tonic::Status>;
@@ -160,17 +159,19 @@ impl RaftPeer {
         Some(self.network.identity.header(self.id))
     }
 
-    /// The call that sends `rpc`, with `offered` as its commit index if there is one.
+    /// The call that sends `rpc` with its converted `entries`, and with `offered` as its commit index if
+    /// there is one.
     fn append_call(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
+        entries: Vec<pb::Entry>,
         offered: Option<LogId>,
     ) -> Result<BoxFuture<'static, AppendResult>, Unreachable> {
         let request = pb::AppendEntriesRequest {
             header: self.header(),
             vote: Some(rpc.vote.into()),
             previous: rpc.prev_log_id.map(Into::into),
-            entries: rpc.entries.iter().map(Into::into).collect(),
+            entries,
             committed: offered.or(rpc.leader_commit).map(Into::into),
             acknowledged: self.network.acknowledged.get(self.id, rpc.vote),
         };
@@ -211,10 +212,11 @@ impl RaftPeer {
         let mut offered = None;
         let call = match earlier {
             Some(call) => call,
-            None if let Some(count) = entries_that_fit(&rpc.entries, self.append_bytes) => {
-                return Err(PayloadTooLarge::new_entries_hint(count as u64).into());
-            }
             None => {
+                let entries = entries_that_fit(&rpc.entries, self.append_bytes);
+                if entries.len() < rpc.entries.len() {
+                    return Err(PayloadTooLarge::new_entries_hint(entries.len() as u64).into());
+                }
                 offered = self.network.early_commit.offer(self.id, rpc);
                 AppendCall {
                     address,
@@ -222,18 +224,17 @@ impl RaftPeer {
                     previous: rpc.prev_log_id,
                     last: rpc.entries.last().map(|entry| entry.log_id),
                     started: Instant::now(),
-                    deadline: Instant::now() + append_time(&rpc.entries),
-                    response: AbortOnDropHandle::new(tokio::spawn(self.append_call(rpc, offered)?)),
+                    deadline: Instant::now() + append_time(&entries),
+                    response: Mutex::new(self.append_call(rpc, entries, offered)?),
                 }
             }
         };
         let (last, started) = (call.last, call.started);
-        let response = (&mut self.in_flight.insert(call).response).await;
+        let response = self.in_flight.insert(call).response.get_mut().await;
         self.in_flight = None;
         let in_time =
             self.append_bytes as f64 * (3 * heartbeat).div_duration_f64(started.elapsed());
         self.append_bytes = (in_time as usize).clamp(MIN_APPEND_BYTES, MAX_APPEND_BYTES);
-        let response = response.map_err(|error| NetworkError::new(&error))?;
         self.committed_early = offered.filter(|_| is_success(&response));
         Ok((response, last))
     }
@@ -246,7 +247,10 @@ impl RaftPeer {
         limit: Duration,
     ) -> Result<Option<AppendResult>, Unreachable> {
         let is_lasting = |result: &AppendResult| result.is_err() || is_success(result);
-        let (request, call) = ((rpc.vote, rpc.prev_log_id), self.append_call(rpc, None)?);
+        let (request, call) = (
+            (rpc.vote, rpc.prev_log_id),
+            self.append_call(rpc, Vec::new(), None)?,
+        );
         Ok(self.heartbeats.call(request, call, limit, is_lasting).await)
     }
 
@@ -320,7 +324,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         let response = match last {
             // openraft confirms the leadership through new clients. Nothing waits behind that call,
             // so only the longer timeout of `SeededRuntime` applies.
-            None if is_new => Some((self.append_call(&rpc, None)?.await, None)),
+            None if is_new => Some((self.append_call(&rpc, Vec::new(), None)?.await, None)),
             None => self.send_heartbeat(&rpc, limit).await?.map(|it| (it, None)),
             Some(_) => timeout(limit, self.send_entries(&rpc, limit))
                 .await
@@ -393,21 +397,20 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     }
 }
 
-/// How many of `entries` one call may carry. `None` if it may carry all.
-fn entries_that_fit(entries: &[LogEntry], limit: usize) -> Option<usize> {
+/// The first of `entries`, and as many more as one call may carry.
+fn entries_that_fit(entries: &[LogEntry], limit: usize) -> Vec<pb::Entry> {
     let mut size = 0;
-    let first_beyond = entries.iter().position(|entry| {
-        size += pb::Entry::from(entry).encoded_len();
-        size > limit
-    })?;
-    Some(first_beyond.max(1)).filter(|count| *count < entries.len())
+    let converted = entries.iter().map(pb::Entry::from).enumerate();
+    let fitting = converted.take_while(|(index, entry)| {
+        size += entry.encoded_len();
+        size <= limit || *index == 0
+    });
+    fitting.map(|(_, entry)| entry).collect()
 }
 
-fn append_time(entries: &[LogEntry]) -> Duration {
+fn append_time(entries: &[pb::Entry]) -> Duration {
     // Only a single entry can be larger than one part.
-    let size = entries
-        .first()
-        .map_or(0, |entry| pb::Entry::from(entry).encoded_len());
+    let size = entries.first().map_or(0, Message::encoded_len);
     MAX_APPEND_TIME * (1 + size / MAX_APPEND_BYTES) as u32
 }
 
