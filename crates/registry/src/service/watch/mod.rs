@@ -6,13 +6,14 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{broadcast, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tonic::Status;
 
 use self::freshness::Freshness;
@@ -124,7 +125,7 @@ struct WatchCursor {
     /// Everything that was committed before this time has been sent.
     current_at: Option<Instant>,
     /// Set when the watcher next reads, so that a slow reader gets more than heartbeats.
-    next_heartbeat: Option<Instant>,
+    next_heartbeat: Option<Pin<Box<Sleep>>>,
 }
 
 impl WatchCursor {
@@ -150,14 +151,14 @@ impl WatchCursor {
 
     /// The next message. An error ends the stream.
     async fn next(&mut self, responses: &ResponseQueue) -> Result<pb::WatchResponse, Status> {
-        let due = *self
-            .next_heartbeat
-            .get_or_insert_with(|| Instant::now() + HEARTBEAT_INTERVAL);
-        while Instant::now() < due {
-            let Ok(delta) = timeout_at(due, self.next_delta()).await else {
-                break;
+        let start = || Box::pin(sleep(HEARTBEAT_INTERVAL));
+        let mut due = self.next_heartbeat.take().unwrap_or_else(start);
+        loop {
+            let delta = tokio::select! {
+                biased;
+                () = &mut due => return self.heartbeat(),
+                delta = self.next_delta() => delta?,
             };
-            let delta = delta?;
             self.advance(delta.revision)?;
             let (filter, is_small) = (Arc::clone(&self.filter), delta.changes.len() <= SMALL_DELTA);
             let convert = move || convert::watch_response(&delta, &filter);
@@ -166,10 +167,10 @@ impl WatchCursor {
                 false => responses.build(convert).await?,
             };
             if let Some(response) = response {
+                self.next_heartbeat = Some(due);
                 return Ok(response);
             }
         }
-        self.heartbeat()
     }
 
     /// Cancel safe.
@@ -190,7 +191,6 @@ impl WatchCursor {
         if self.sent >= self.subscribed && self.deltas.is_empty() {
             self.advance(revision)?;
         }
-        self.next_heartbeat = None;
         let millis = |at: Instant| at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         Ok(pb::WatchResponse {
             revision: self.sent,
