@@ -62,7 +62,6 @@ pub use cluster::{Drain, Fitness, NoQuorum, NodeFault, OldRelease, RaftStatus};
 pub use cluster_version::ClusterVersion;
 pub use config::{Config, DEFAULT_VOTERS, InitialMember, OnNoQuorum, Timings};
 pub use dialer::{Connector, Dialer, PeerAddress, PeerStream};
-pub use event_log::{TableFeed, TableUpdate};
 pub use instance::{
     ConnectionKey, Hold, InstanceId, InstanceRecord, InstanceRequest, RegisteredInstance,
     Succession, TokenDigest,
@@ -76,6 +75,7 @@ pub use raft::disk::{
     OpenError, RegistryEnvironment, replace_private_file, replace_private_file_with,
 };
 pub use raft::wire::ClusterId;
+pub use raft::{TableObserver, TableUpdate};
 pub use record::{Epoch, RecordKey, RecordRow, UplinkKey, UplinkRecord, UplinkTopic};
 pub use registration::{
     Claim, Incarnation, InstanceRole, NewRegistration, NodeId, Placement, Policy, Rank,

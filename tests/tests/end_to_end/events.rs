@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use switchyard_tests::{
-    Cluster, Host, HostFailure, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT, eventually,
+    Cluster, Cut, Host, HostFailure, Node, SECRET, SHORT_LEASE, SecondConnection, TIMEOUT,
+    eventually,
 };
 
 fn list(node: &Node, options: &[&str]) -> Result<Vec<Value>> {
@@ -76,6 +77,22 @@ fn contract_a8_events_outlast_a_lost_machine_a_crash_of_all_nodes_and_a_damaged_
             ensure!(expect(node, "disconnected", &causes)?[..2] == disconnects[..2]);
         }
         Ok(())
+    })
+}
+
+#[test]
+fn contract_a8_events_reach_a_node_that_cannot_reach_their_source() -> Result<()> {
+    simulate!();
+    let mut cluster = Cluster::prepare_linked(3, "")?;
+    cluster.start_all()?;
+    cluster.run(|cluster| {
+        let leader = cluster.leader()?;
+        let (source, far) = ((leader + 1) % 3, (leader + 2) % 3);
+        let _before = cluster[source].connect("before.test")?;
+        wait_until_saved(&cluster[far], "before.test")?;
+        cluster.links().cut(far, source, Cut::Broken);
+        let _after = cluster[source].connect("after.test")?;
+        wait_until_saved(&cluster[far], "after.test")
     })
 }
 

@@ -1,4 +1,7 @@
 //! Pulls the other nodes' copies of the events, and serves this node's.
+//!
+//! An event normally comes straight from the node that noticed it. Whole copies are exchanged when
+//! that may not work: after a start, while a node does not respond, and when one is gone.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchyard_listener::system::{self, HashMap};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
@@ -15,6 +19,7 @@ use super::log::EventLog;
 use super::proto::event_copies_client::EventCopiesClient;
 use super::proto::event_copies_server::{EventCopies, EventCopiesServer};
 use super::proto::{PullRequest, PullResponse};
+use super::timeline::Scope;
 
 /// How long a request waits for a change.
 const WAIT: Duration = Duration::from_secs(10);
@@ -32,9 +37,12 @@ pub(crate) struct EventCopier {
     registry: Registry,
     /// Tells the positions of this process from those of an earlier one.
     process: u64,
-    /// The process and the position of each node's last response.
-    cursors: Arc<Mutex<HashMap<NodeId, (u64, u64)>>>,
+    cursors: Arc<Mutex<Cursors>>,
+    may_lack_events: Arc<Notify>,
 }
+
+/// The process and the position of each node's last response for a scope.
+type Cursors = HashMap<(NodeId, Scope), (u64, u64)>;
 
 impl EventCopier {
     pub(crate) fn new(log: EventLog, registry: Registry) -> Self {
@@ -43,6 +51,7 @@ impl EventCopier {
             registry,
             process: system::random().max(1),
             cursors: Arc::default(),
+            may_lack_events: Arc::default(),
         }
     }
 
@@ -50,8 +59,21 @@ impl EventCopier {
         EventCopiesServer::new(self.clone())
     }
 
-    /// Follows each other node while it is joined.
     pub(crate) async fn run(self) -> Infallible {
+        let catching_up = async {
+            loop {
+                self.may_lack_events.notified().await;
+                tokio::join!(self.refresh(), sleep(RETRY_INTERVAL));
+            }
+        };
+        tokio::select! {
+            never = self.follow_nodes() => never,
+            never = catching_up => never,
+        }
+    }
+
+    /// Follows each other node while it is joined.
+    async fn follow_nodes(&self) -> Infallible {
         let mut nodes = self.registry.routes().subscribe_nodes();
         // Dropping a `JoinSet` aborts its task.
         let mut followers = HashMap::default();
@@ -66,7 +88,8 @@ impl EventCopier {
                 NodeEvent::Gone { id, incarnation } => {
                     if followers.get(&id).is_some_and(|it| it.0 == incarnation) {
                         followers.remove(&id);
-                        self.cursors.lock().remove(&id);
+                        self.cursors.lock().retain(|(node, _), _| *node != id);
+                        self.may_lack_events.notify_one();
                     }
                 }
             }
@@ -79,7 +102,7 @@ impl EventCopier {
         let mut nodes = self.registry.routes().nodes();
         nodes.retain(|(id, _)| *id != self.registry.node_id());
         let calls = nodes.into_iter().map(|(id, node)| async move {
-            let pulled = timeout(REFRESH_TIMEOUT, self.pull_from(id, &node, false)).await;
+            let pulled = timeout(REFRESH_TIMEOUT, self.pull_from(id, &node, Scope::All)).await;
             (!matches!(pulled, Ok(Ok(())))).then(|| node.name.to_string())
         });
         let silent = futures::future::join_all(calls).await.into_iter().flatten();
@@ -89,27 +112,36 @@ impl EventCopier {
     }
 
     async fn follow(self, id: NodeId, node: NodeInfo) {
+        let mut scope = Scope::All;
         loop {
-            match timeout(PULL_TIMEOUT, self.pull_from(id, &node, true)).await {
-                Ok(Ok(())) => sleep(PAUSE).await,
-                _ => sleep(RETRY_INTERVAL).await,
-            }
+            let pulled = timeout(PULL_TIMEOUT, self.pull_from(id, &node, scope)).await;
+            scope = if matches!(pulled, Ok(Ok(()))) {
+                sleep(PAUSE).await;
+                Scope::Own
+            } else {
+                self.may_lack_events.notify_one();
+                sleep(RETRY_INTERVAL).await;
+                Scope::All
+            };
         }
     }
 
-    async fn pull_from(&self, id: NodeId, node: &NodeInfo, wait: bool) -> Result<(), Status> {
-        let (process, position) = self.cursors.lock().get(&id).copied().unwrap_or_default();
+    /// For [`Scope::Own`], it waits for a change.
+    async fn pull_from(&self, id: NodeId, node: &NodeInfo, scope: Scope) -> Result<(), Status> {
+        let cursor = self.cursors.lock().get(&(id, scope)).copied();
+        let (process, position) = cursor.unwrap_or_default();
         let request = PullRequest {
             node: self.registry.node_id().0,
             process,
             position,
-            wait,
+            wait: scope == Scope::Own,
+            only_own: scope == Scope::Own,
         };
         let mut client = EventCopiesClient::new(self.registry.channel(node)?);
         let response = client.pull(request).await?.into_inner();
         self.log.merge(response.events);
         let cursor = (response.process, response.position);
-        self.cursors.lock().insert(id, cursor);
+        self.cursors.lock().insert((id, scope), cursor);
         Ok(())
     }
 }
@@ -124,11 +156,15 @@ impl EventCopies for EventCopier {
             true => request.position,
             false => 0,
         };
+        let scope = match request.only_own {
+            true => Scope::Own,
+            false => Scope::All,
+        };
         if request.wait {
-            let _unchanged = timeout(WAIT, self.log.changed(after)).await;
+            let _unchanged = timeout(WAIT, self.log.changed(after, scope)).await;
             gate.check_member(&caller, NodeId(request.node))?;
         }
-        let (position, events) = self.log.since(after);
+        let (position, events) = self.log.since(after, scope);
         Ok(Response::new(PullResponse {
             events,
             process: self.process,

@@ -83,14 +83,15 @@ impl EventKind {
     }
 
     /// Adds the id, the time and the text to `fields`.
-    pub(super) fn event(self, subject: Subject, at: SystemTime, fields: Event) -> Event {
+    pub(super) fn event(self, subject: Subject, at: SystemTime, mut fields: Event) -> Event {
+        let cause = std::mem::take(&mut fields.cause);
         let event = Event {
             id: self.id(subject),
             time_ms: unix_millis(at),
             kind: self.to_string(),
-            ..fields.clone()
+            ..fields
         };
-        self.with_cause(event, &fields.cause)
+        self.with_cause(event, &cause)
     }
 
     pub(super) fn with_cause(self, mut event: Event, cause: &str) -> Event {

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::log::EventLog;
 use super::proto::Event;
-use super::timeline::Retention;
+use super::timeline::{Retention, Scope};
 
 const NAME: &str = "events";
 const FORMAT: &[u8] = b"switchyard events 1\n";
@@ -73,7 +73,7 @@ impl EventFile {
     pub(crate) async fn run(self) -> Infallible {
         let (mut position, mut is_synced) = (self.log.position(), true);
         loop {
-            let changed = self.log.changed(position);
+            let changed = self.log.changed(position, Scope::All);
             if is_synced {
                 changed.await;
                 is_synced = false;
@@ -118,11 +118,11 @@ impl EventFile {
 
 impl Writer {
     fn write(&mut self, log: &EventLog, syncs: bool) -> io::Result<usize> {
-        let (position, changes) = log.since(self.position);
+        let (position, changes) = log.since(self.position, Scope::All);
         // A failed append may leave part of a record, so the file is kept only after a success.
         let file = self.file.take();
         let Some(mut file) = file.filter(|_| self.records + changes.len() <= MAX_RECORDS) else {
-            let (position, all) = log.since(0);
+            let (position, all) = log.since(0, Scope::All);
             if all.is_empty() {
                 return Ok(0);
             }

@@ -12,7 +12,7 @@ use switchyard_registry::{Incarnation, NodeId, RegistrationId, Registry};
 use super::contacts::Contacts;
 use super::event::{EventKind, WHOLE_NODE};
 use super::proto::Event;
-use super::timeline::Timeline;
+use super::timeline::{Scope, Timeline};
 use crate::signal::Signal;
 
 /// How many incarnations of this process are remembered.
@@ -27,6 +27,8 @@ struct Shared {
     timeline: Mutex<Timeline>,
     contacts: Mutex<Contacts>,
     changes: Signal,
+    /// Those in [`Scope::Own`].
+    own_changes: Signal,
     registry: OnceLock<Registry>,
     /// Those of this process, the newest first.
     incarnations: Mutex<Vec<Incarnation>>,
@@ -151,6 +153,7 @@ impl EventLog {
         let is_new = self.0.timeline.lock().insert(event);
         if is_new {
             self.0.changes.raise();
+            self.0.own_changes.raise();
         }
         is_new
     }
@@ -201,21 +204,26 @@ impl EventLog {
     }
 
     pub(super) fn position(&self) -> u64 {
-        self.0.timeline.lock().position()
+        self.0.timeline.lock().position(Scope::All)
     }
 
-    /// The present position, and the events that have changed after `position`.
-    pub(super) fn since(&self, position: u64) -> (u64, Vec<Event>) {
+    /// The present position, and the events in `scope` that have changed after `position`.
+    pub(super) fn since(&self, position: u64, scope: Scope) -> (u64, Vec<Event>) {
         let timeline = self.0.timeline.lock();
-        (timeline.position(), timeline.since(position))
+        (timeline.position(scope), timeline.since(position, scope))
     }
 
-    /// Waits for a change after `position`.
-    pub(super) async fn changed(&self, position: u64) {
-        while let seen = self.0.changes.count()
-            && self.position() <= position
+    /// Waits for a change in `scope` after `position`.
+    pub(super) async fn changed(&self, position: u64, scope: Scope) {
+        let changes = match scope {
+            Scope::Own => &self.0.own_changes,
+            Scope::All => &self.0.changes,
+        };
+        let latest = || self.0.timeline.lock().position(scope);
+        while let seen = changes.count()
+            && latest() <= position
         {
-            self.0.changes.changed(seen).await;
+            changes.changed(seen).await;
         }
     }
 }

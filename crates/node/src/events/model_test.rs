@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::event::EventKind;
 use super::proto::Event;
-use super::timeline::{Retention, Timeline};
+use super::timeline::{Retention, Scope, Timeline};
 
 const NODES: usize = 3;
 const RETENTION: Retention = Retention {
@@ -16,23 +16,24 @@ const RETENTION: Retention = Retention {
 
 struct World {
     copies: [Timeline; NODES],
-    /// The position up to which each node has pulled each other one.
-    cursors: [[u64; NODES]; NODES],
+    /// The position up to which each node has pulled each other one, for each scope.
+    cursors: [[[u64; 2]; NODES]; NODES],
 }
 
 impl World {
-    fn pull(&mut self, to: usize, from: usize) -> bool {
-        let changes = self.copies[from].since(self.cursors[to][from]);
-        self.cursors[to][from] = self.copies[from].position();
+    fn pull(&mut self, to: usize, from: usize, scope: Scope) -> bool {
+        let cursor = &mut self.cursors[to][from][scope as usize];
+        let changes = self.copies[from].since(*cursor, scope);
+        *cursor = self.copies[from].position(scope);
         self.copies[to].merge(changes)
     }
 
-    fn settle(&mut self, seed: u64) {
+    fn settle(&mut self, seed: u64, scope: Scope) {
         let pairs = (0..NODES).flat_map(|to| (0..NODES).map(move |from| (to, from)));
         let mut round = || {
             pairs
                 .clone()
-                .filter(|(to, from)| self.pull(*to, *from))
+                .filter(|(to, from)| self.pull(*to, *from, scope))
                 .count()
         };
         assert!(
@@ -42,10 +43,11 @@ impl World {
     }
 
     fn restart(&mut self, node: usize, keeps_file: bool) {
-        let saved = std::mem::replace(&mut self.copies[node], Timeline::new(RETENTION)).since(0);
+        let saved = std::mem::replace(&mut self.copies[node], Timeline::new(RETENTION))
+            .since(0, Scope::All);
         self.copies[node].merge(if keeps_file { saved } else { Vec::new() });
-        self.cursors[node] = [0; NODES];
-        self.cursors.iter_mut().for_each(|it| it[node] = 0);
+        self.cursors[node] = [[0; 2]; NODES];
+        self.cursors.iter_mut().for_each(|it| it[node] = [0; 2]);
     }
 }
 
@@ -88,8 +90,10 @@ fn expected(mut all: Vec<Event>) -> Vec<Event> {
 
 #[test]
 fn contract_a8_all_copies_keep_the_same_events_each_once() {
-    for seed in 0..200 {
+    for seed in 0..400 {
         let mut random = fastrand::Rng::with_seed(seed);
+        // Without restarts, it is enough that each node passes on its own events.
+        let scope = if seed < 200 { Scope::All } else { Scope::Own };
         let mut world = World {
             copies: [(); NODES].map(|()| Timeline::new(RETENTION)),
             cursors: Default::default(),
@@ -113,21 +117,25 @@ fn contract_a8_all_copies_keep_the_same_events_each_once() {
             );
             let (one, other) = (random.usize(..NODES), random.usize(..NODES));
             match random.u8(..20) {
-                0 => world.restart(one, true),
-                1 => {
-                    world.settle(seed);
+                0 if scope == Scope::All => world.restart(one, true),
+                1 if scope == Scope::All => {
+                    world.settle(seed, scope);
                     world.restart(one, false);
                 }
-                2..10 => drop(world.pull(one, other)),
+                2..10 => drop(world.pull(one, other, scope)),
+                10..14 => drop(world.pull(one, other, Scope::Own)),
                 _ => {}
             }
             let most = RETENTION.max_events() + RETENTION.latest / 4;
             assert!(
-                world.copies.iter().all(|it| it.since(0).len() <= most),
+                world
+                    .copies
+                    .iter()
+                    .all(|it| it.since(0, Scope::All).len() <= most),
                 "seed {seed}"
             );
         }
-        world.settle(seed);
+        world.settle(seed, scope);
         let expected = expected(all);
         for copy in &mut world.copies {
             assert_eq!(copy.latest(usize::MAX, |_| true), expected, "seed {seed}");

@@ -1,17 +1,21 @@
 //! Records the events that the table shows, and logs and counts takeovers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use switchyard_listener::system;
-use switchyard_registry::{Registry, TableFeed, TableUpdate};
+use switchyard_registry::{Delta, Registry, TableUpdate};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::contacts::Observer;
 use super::event::EventKind;
 use super::log::EventLog;
 use super::proto::Event;
-use super::table_events::{ReturnTracker, RoleTracker, Takeover};
+use super::table_events::{ReturnTracker, RoleTracker, TableEvents, Takeover};
+use super::timeline::Scope;
 
 /// How long a takeover waits for its cause before it is recorded without one.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,8 +23,31 @@ const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LINES: u32 = 50;
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the registry ends. `feed` must start before the node joins.
-pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: TableFeed) {
+/// What a log entry has caused, and the connections that have returned with it.
+type Findings = (Arc<Delta>, TableEvents, Vec<Event>);
+
+/// Runs until the registry ends. Call it before the node joins.
+pub(crate) fn follow_table(log: EventLog, registry: Registry) -> impl Future<Output = ()> {
+    let (sender, findings) = mpsc::unbounded_channel();
+    let (mut roles, mut returns) = (RoleTracker::default(), ReturnTracker::default());
+    let observer = registry.observe_table(move |update| match update {
+        TableUpdate::Whole(table) => roles = RoleTracker::new(&table),
+        TableUpdate::Entry(delta) => {
+            let now = system::now();
+            let (found, returned) = (roles.apply(&delta, now), returns.apply(&delta, now));
+            if found.events.len() + found.takeovers.len() + returned.len() > 0 {
+                let _stopped = sender.send((delta, found, returned));
+            }
+        }
+    });
+    record_findings(log, registry, findings).map(|()| drop(observer))
+}
+
+async fn record_findings(
+    log: EventLog,
+    registry: Registry,
+    mut findings: mpsc::UnboundedReceiver<Findings>,
+) {
     let last_event_ms = log.recent(None, 1).pop().map(|event| event.time_ms);
     // Entries before this node's first incarnation are replayed, so their time is unknown.
     let mut incarnation = registry.incarnation();
@@ -33,37 +60,29 @@ pub(crate) async fn follow_table(log: EventLog, registry: Registry, mut feed: Ta
         last_event_ms,
         lease,
     };
-    let (mut roles, mut takeovers) = (RoleTracker::default(), PendingTakeovers::default());
-    let (mut returns, mut losses) = (ReturnTracker::default(), LineLimit::default());
+    let (mut takeovers, mut losses) = (PendingTakeovers::default(), LineLimit::default());
     loop {
         log.note_incarnation();
         let position = log.position();
         takeovers.explain(&log);
         let deadline = takeovers.waiting.front().map(|(_, until)| *until);
-        let update = tokio::select! {
-            update = feed.next() => update,
-            () = log.changed(position), if !takeovers.waiting.is_empty() => continue,
+        let (delta, found, returned) = tokio::select! {
+            Some(next) = findings.recv() => next,
+            () = log.changed(position, Scope::All), if !takeovers.waiting.is_empty() => continue,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => continue,
         };
-        match update {
-            None => return,
-            Some(TableUpdate::Whole(table)) => roles = RoleTracker::new(&table),
-            Some(TableUpdate::Entry(delta)) => {
-                let found = roles.apply(&delta, system::now());
-                let returned = returns.apply(&delta, system::now());
-                if delta.revision >= first.0 {
-                    log.merge(returned);
-                    for mut event in found.events {
-                        log.contacts().backdate(&mut event, &delta, &observer);
-                        record(&log, &event, &mut losses);
-                    }
-                    for takeover in found.takeovers {
-                        log.count_takeover(&takeover.event.domain);
-                        let until = Instant::now() + CAUSE_TIMEOUT;
-                        takeovers.waiting.push_back((takeover, until));
-                    }
-                }
-            }
+        if delta.revision < first.0 {
+            continue;
+        }
+        returned.into_iter().for_each(|event| _ = log.insert(event));
+        for mut event in found.events {
+            log.contacts().backdate(&mut event, &delta, &observer);
+            record(&log, &event, &mut losses);
+        }
+        for takeover in found.takeovers {
+            log.count_takeover(&takeover.event.domain);
+            let until = Instant::now() + CAUSE_TIMEOUT;
+            takeovers.waiting.push_back((takeover, until));
         }
     }
 }

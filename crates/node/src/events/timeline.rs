@@ -1,6 +1,7 @@
 //! A bounded set of events. Copies that exchange their changes in any order become equal. No I/O.
 
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
 
 use switchyard_listener::system::HashMap;
 
@@ -34,12 +35,24 @@ impl Retention {
     }
 }
 
+/// Which events another copy gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Scope {
+    /// Those that this node has noticed itself.
+    Own,
+    All,
+}
+
 #[derive(Debug)]
 pub(super) struct Timeline {
     retention: Retention,
-    /// By id, each with the position of its last change.
-    events: HashMap<String, (u64, Event)>,
+    /// By the position of their last change, each with the narrowest scope that has it.
+    events: BTreeMap<u64, (Scope, Box<Event>)>,
+    /// The keys of `events`, by id.
+    positions: HashMap<String, u64>,
     position: u64,
+    /// That of the last change in [`Scope::Own`].
+    own_position: u64,
     /// The position at the last [`Self::trim`].
     trimmed: u64,
     /// The time of the newest event that was discarded.
@@ -56,8 +69,10 @@ impl Timeline {
     pub(super) fn new(retention: Retention) -> Self {
         Self {
             retention,
-            events: HashMap::default(),
+            events: BTreeMap::new(),
+            positions: HashMap::default(),
             position: 0,
+            own_position: 0,
             trimmed: 0,
             horizon: 0,
         }
@@ -65,12 +80,24 @@ impl Timeline {
 
     /// Adds `event`, unless a better report of the same happening is known. True if it was added.
     pub(super) fn insert(&mut self, event: Event) -> bool {
-        let known = self.get(&event.id);
-        if known.is_some_and(|known| rank(known) <= rank(&event)) {
-            return false;
+        self.add(event, Scope::Own)
+    }
+
+    fn add(&mut self, event: Event, scope: Scope) -> bool {
+        let entry = self.positions.entry(event.id.clone());
+        if let Entry::Occupied(at) = &entry {
+            let known = self.events.get(at.get());
+            if known.is_some_and(|(_, known)| rank(known) <= rank(&event)) {
+                return false;
+            }
+            self.events.remove(at.get());
         }
         self.position += 1;
-        self.events.insert(event.id.clone(), (self.position, event));
+        if scope == Scope::Own {
+            self.own_position = self.position;
+        }
+        entry.insert_entry(self.position);
+        self.events.insert(self.position, (scope, Box::new(event)));
         if self.position - self.trimmed > self.retention.latest as u64 / 4 {
             self.trim();
         }
@@ -82,7 +109,7 @@ impl Timeline {
         let (before, mut has_old) = (self.position, false);
         for event in events {
             let is_old = event.time_ms <= self.horizon;
-            has_old |= self.insert(event) && is_old;
+            has_old |= self.add(event, Scope::All) && is_old;
         }
         // Otherwise two copies could return a discarded event to each other for ever.
         if has_old {
@@ -92,17 +119,22 @@ impl Timeline {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Event> {
-        self.events.get(id).map(|(_, event)| event)
+        Some(&self.events.get(self.positions.get(id)?)?.1)
     }
 
-    pub(super) const fn position(&self) -> u64 {
-        self.position
+    /// The position of the last change in `scope`.
+    pub(super) const fn position(&self, scope: Scope) -> u64 {
+        match scope {
+            Scope::Own => self.own_position,
+            Scope::All => self.position,
+        }
     }
 
-    /// The events that have changed after `position`.
-    pub(super) fn since(&self, position: u64) -> Vec<Event> {
-        let changed = self.events.values().filter(|(at, _)| *at > position);
-        changed.map(|(_, event)| event.clone()).collect()
+    /// The events in `scope` that have changed after `position`.
+    pub(super) fn since(&self, position: u64, scope: Scope) -> Vec<Event> {
+        let changed = self.events.range(position.saturating_add(1)..);
+        let changed = changed.filter(|(_, (own, _))| scope == Scope::All || *own == scope);
+        changed.map(|(_, (_, event))| Event::clone(event)).collect()
     }
 
     /// The latest `limit` events that are wanted, the oldest first.
@@ -113,13 +145,15 @@ impl Timeline {
     ) -> Vec<Event> {
         self.trim();
         let events = self.newest_first(is_wanted).into_iter().take(limit);
-        events.rev().cloned().collect()
+        events.rev().map(|(_, event)| event.clone()).collect()
     }
 
-    fn newest_first(&self, is_wanted: impl Fn(&Event) -> bool) -> Vec<&Event> {
-        let events = self.events.values().map(|(_, event)| event);
-        let mut events: Vec<_> = events.filter(|it| is_wanted(it)).collect();
-        events.sort_by_cached_key(|it| Reverse(order(it)));
+    fn newest_first(&self, is_wanted: impl Fn(&Event) -> bool) -> Vec<(u64, &Event)> {
+        let events = self.events.iter().rev().map(|(at, (_, it))| (*at, &**it));
+        let mut events: Vec<_> = events.filter(|(_, it)| is_wanted(it)).collect();
+        events.sort_by(|(_, one), (_, other)| {
+            (other.time_ms.cmp(&one.time_ms)).then_with(|| order(other).cmp(&order(one)))
+        });
         events
     }
 
@@ -130,22 +164,24 @@ impl Timeline {
         }
         let (mut groups, mut reserved) = (HashMap::default(), [0, 0]);
         let mut discarded = Vec::new();
-        for (newer, event) in self.newest_first(|_| true).into_iter().enumerate() {
+        for (newer, (at, event)) in self.newest_first(|_| true).into_iter().enumerate() {
             let (is_major, owner) = match &*event.domain {
                 "" => (true, &*event.node),
                 domain => (event.is(EventKind::Takeover), domain),
             };
-            let group = groups.entry((is_major, owner)).or_insert(0);
             let pool = &mut reserved[usize::from(is_major)];
-            if *group < self.retention.each && *pool < self.retention.reserved {
+            if *pool < self.retention.reserved
+                && let group = groups.entry((is_major, owner)).or_insert(0)
+                && *group < self.retention.each
+            {
                 (*group, *pool) = (*group + 1, *pool + 1);
             } else if newer >= self.retention.latest {
-                discarded.push(event.id.clone());
+                discarded.push(at);
             }
         }
-        for id in discarded {
-            let time = self.events.remove(&id).map_or(0, |(_, it)| it.time_ms);
-            self.horizon = self.horizon.max(time);
+        for (_, event) in discarded.iter().filter_map(|at| self.events.remove(at)) {
+            self.positions.remove(&event.id);
+            self.horizon = self.horizon.max(event.time_ms);
         }
     }
 }
@@ -169,5 +205,5 @@ fn order(event: &Event) -> impl Ord {
         it if it.id.ends_with("/end") => 2,
         _ => 3,
     };
-    (event.time_ms, step, &event.id)
+    (step, &event.id)
 }

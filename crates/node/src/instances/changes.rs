@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use switchyard_listener::Domain;
-use switchyard_registry::{Delta, DomainKey, RecordKey, TableChange, UplinkTopic};
+use switchyard_registry::{Delta, DomainKey, RecordKey, UplinkTopic};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -44,14 +44,14 @@ pub(crate) struct DomainWatch<'a> {
     all_seen: u64,
 }
 
-/// The subscription of a task that works for all domains. It starts with [`Changed::All`].
+/// The subscription of a task that works for many domains. It starts with [`Changed::All`].
 pub(crate) struct DomainFeed {
     unread: Arc<Unread>,
     reminders: BTreeSet<(Instant, DomainKey)>,
 }
 
-#[derive(Debug)]
 struct Unread {
+    is_wanted: Box<dyn Fn(&str) -> bool + Send + Sync>,
     changed: Mutex<Option<Changed>>,
     added: Notify,
 }
@@ -79,8 +79,14 @@ impl DomainChanges {
         }
     }
 
-    pub(crate) fn feed(&self) -> DomainFeed {
+    /// `is_wanted` runs with each change, and must not block. A domain that becomes wanted needs a
+    /// change of its own, or of all domains.
+    pub(crate) fn feed(
+        &self,
+        is_wanted: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> DomainFeed {
         let unread = Arc::new(Unread {
+            is_wanted: Box::new(is_wanted),
             changed: Mutex::new(Some(Changed::All)),
             added: Notify::new(),
         });
@@ -101,14 +107,9 @@ impl DomainChanges {
 
     pub(super) fn raise_rows(&self, delta: &Delta) {
         for change in &delta.changes {
-            match change {
-                TableChange::Added(row)
-                | TableChange::Removed(row)
-                | TableChange::Updated(row)
-                | TableChange::Awaited(row) => {
-                    self.raise(&row.registration.name.domain, &row.domains());
-                }
-                TableChange::NodeJoined { .. } | TableChange::NodeGone { .. } => self.raise_all(),
+            match change.row() {
+                Some(row) => self.raise(&row.registration.name.domain, &row.domains()),
+                None => self.raise_all(),
             }
         }
     }
@@ -131,13 +132,17 @@ impl DomainChanges {
     fn raise_domain(&self, domain: &str) {
         let prefix = |host: &Domain| domain.strip_suffix(host.as_str())?.strip_suffix('.');
         let names = self.hosts.iter().filter_map(prefix).chain([domain]);
-        for name in names.filter_map(DomainKey::read) {
-            if let Some(watched) = self.watched.get(&name) {
+        for name in names {
+            if let Some(watched) = self.watched.get(name) {
                 watched.0.raise();
             }
             for unread in self.feeds.lock().iter().filter_map(Weak::upgrade) {
-                unread.add(name.clone());
-                unread.added.notify_one();
+                if (unread.is_wanted)(name)
+                    && let Some(name) = DomainKey::read(name)
+                {
+                    unread.add(name);
+                    unread.added.notify_one();
+                }
             }
         }
     }
@@ -252,8 +257,9 @@ mod tests {
         let changes = DomainChanges::new([Domain::prepare("host").unwrap()].into());
         let mut watches = NAMES.map(|name| changes.watch(DomainKey::prepared(name)));
         drop(changes.watch(DomainKey::prepared("sms.test")));
-        let mut feed = changes.feed();
+        let (mut feed, mut narrow) = (changes.feed(|_| true), changes.feed(|it| it == "sms.test"));
         assert_eq!(feed.next().await, Changed::All);
+        assert_eq!(narrow.next().await, Changed::All);
         let uplink = UplinkKey {
             server: "server:1",
             domain: "sms.test",
@@ -275,6 +281,8 @@ mod tests {
                 .each_mut()
                 .map(|watch| watch.changed().now_or_never().is_some());
             assert_eq!(woken, NAMES.map(|name| expected.contains(name)), "{key}");
+            let wanted = expected.contains("sms.test").then(|| expected.clone());
+            assert_eq!(narrow.next().now_or_never(), wanted, "{key}");
             assert_eq!(feed.next().now_or_never(), Some(expected));
         }
         let due = Instant::now() + Duration::from_secs(5);

@@ -217,6 +217,16 @@ impl LocalComponents {
         instances
     }
 
+    /// Whether [`Self::all_named`] may find an instance that can resume or runs a command.
+    pub(crate) fn may_have_connector(&self, name: &str) -> bool {
+        let may_have = |all: &[Arc<LocalInstance>]| {
+            all.len() > 1 || all.iter().any(|it| it.token.is_some() || it.runs_command)
+        };
+        let by_prefix = || self.names.get(&Name::of_prefix(DomainKey::read(name)?));
+        self.domains.get(name).is_some_and(|all| may_have(&all))
+            || by_prefix().is_some_and(|all| may_have(&all))
+    }
+
     /// The instance at `domain` that has `outbox`.
     pub(crate) fn with_outbox(&self, domain: &str, outbox: &Outbox) -> Option<Arc<LocalInstance>> {
         let all = self.domains.get(domain)?;

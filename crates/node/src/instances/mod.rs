@@ -24,7 +24,7 @@ mod tag;
 mod unanswered;
 mod view;
 
-pub(crate) use changes::Changed;
+pub(crate) use changes::{Changed, DomainFeed};
 pub(crate) use drain::{withdraw_unacknowledged, withdraw_unwritten};
 pub(crate) use driver::{InstanceRouter, Instances};
 pub(crate) use instance::{ActiveSet, Requester};

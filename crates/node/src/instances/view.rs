@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use switchyard_listener::{CommandProgress, Domain};
 use switchyard_registry::{
-    Delta, Name, Registration, RegistrationId, Registry, TableChange, TableFeed, TableUpdate,
+    Delta, Name, Registration, RegistrationId, Registry, TableChange, TableUpdate,
 };
 
 use super::changes::DomainChanges;
@@ -101,30 +101,29 @@ impl ClusterView {
         }
     }
 
-    /// Passes the changes of the table and the links to [`LocalComponents::by_domain`], until the
-    /// registry ends.
-    pub(super) async fn report_changes(&self, mut table: TableFeed) {
-        let (changes, links) = (&self.locals.by_domain, &self.topology.link_events().phases);
+    /// Passes the changes of the table and the links to [`LocalComponents::by_domain`]. Never returns.
+    pub(super) async fn report_changes(self: Arc<Self>) {
+        let (this, links) = (Arc::clone(&self), &self.topology.link_events().phases);
         let mut seen = links.count();
+        let _observer = (self.topology.registry).observe_table(move |it| this.report_rows(&it));
         loop {
-            tokio::select! {
-                biased;
-                () = links.changed(seen) => {
-                    seen = links.count();
-                    changes.raise_all();
-                }
-                update = table.next() => match update {
-                    Some(TableUpdate::Entry(delta)) => {
-                        changes.raise_rows(&delta);
-                        self.report_last_siblings(&delta);
-                    }
-                    Some(TableUpdate::Whole(rows)) => {
-                        changes.raise_all();
-                        changes.raise_rows(&rows);
-                        self.last_siblings.raise_rows(&rows);
-                    }
-                    None => return,
-                },
+            links.changed(seen).await;
+            seen = links.count();
+            self.locals.by_domain.raise_all();
+        }
+    }
+
+    fn report_rows(&self, update: &TableUpdate) {
+        let changes = &self.locals.by_domain;
+        match update {
+            TableUpdate::Entry(delta) => {
+                changes.raise_rows(delta);
+                self.report_last_siblings(delta);
+            }
+            TableUpdate::Whole(rows) => {
+                changes.raise_all();
+                changes.raise_rows(rows);
+                self.last_siblings.raise_rows(rows);
             }
         }
     }

@@ -92,10 +92,10 @@ impl Rejoin {
         loop {
             let (timers, routes) = (self.timers.count(), self.cluster.generation());
             self.with_rooms(router, |it| it.tick(|from, to| router.is_clear(from, to)));
-            let due = self.read(|rooms| rooms.due);
+            let (due, has_views) = self.read(|rooms| (rooms.due, rooms.has_views()));
             tokio::select! {
                 () = self.timers.changed(timers) => {}
-                () = self.cluster.changed(routes) => {}
+                () = self.cluster.changed(routes), if has_views => {}
                 () = sleep_until(self.started + due.unwrap_or_default()), if due.is_some() => {}
             }
         }
@@ -157,6 +157,7 @@ impl Rejoin {
         let mut state = self.lock();
         let (rooms, viewed) = &mut *state;
         let (head, due, routes) = (rooms.cx.record.head, rooms.due, self.cluster.generation());
+        let had_views = rooms.has_views();
         let flush = |rooms: &mut Rooms| {
             rooms.settle(|domain| router.view(domain));
             self.len.store(rooms.cx.record.len(), Ordering::Release);
@@ -171,7 +172,8 @@ impl Rejoin {
         if rooms.cx.record.head != head {
             self.changes.raise();
         }
-        if rooms.due.is_some() && due.is_none_or(|due| rooms.due < Some(due)) {
+        let is_due_sooner = rooms.due.is_some() && due.is_none_or(|due| rooms.due < Some(due));
+        if is_due_sooner || rooms.has_views() && !had_views {
             self.timers.raise();
         }
         let (output, max_join_bytes) = (take(&mut rooms.cx.out), rooms.limit);

@@ -327,7 +327,7 @@ impl RunningNode {
     fn serve_events(&mut self) -> EventService {
         let (log, registry) = (self.switch.meters().events().clone(), self.registry.clone());
         let copier = EventCopier::new(log.clone(), registry.clone());
-        let recording = events::follow_table(log.clone(), registry.clone(), registry.table_feed());
+        let recording = events::follow_table(log.clone(), registry.clone());
         let (copying, saving) = (copier.clone().run(), self.event_file.clone().run());
         let running = async { match tokio::join!(recording, copying, saving).1 {} };
         self.tasks.servers.spawn(running.boxed());

@@ -13,7 +13,7 @@ use switchyard_registry::{
 use tokio::time::{Instant, timeout_at};
 
 use super::table::{Outage, Uplink, UplinkGroup, Uplinks};
-use crate::instances::{ClusterView, StreamKey};
+use crate::instances::{ClusterView, DomainFeed, StreamKey};
 use crate::peer::{Destination, InstanceSetHash, LinkBatch};
 use crate::stanzas::stanzas_in;
 use crate::telemetry::meters::Meters;
@@ -123,6 +123,12 @@ impl UplinkContext {
         self.table.set(uplinks);
         self.reserve_parents(uplinks);
         self.cluster.locals.changed();
+    }
+
+    /// The changes of the domains that have an uplink.
+    pub(super) fn feed(&self) -> DomainFeed {
+        let table = Arc::clone(&self.table);
+        (self.cluster.locals.by_domain).feed(move |domain| table.has_domain(domain))
     }
 
     /// Whether one of the domains of `name` requires an uplink that is down.

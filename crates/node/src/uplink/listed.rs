@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use switchyard_listener::system::HashMap;
-use switchyard_registry::{Delta, Name, TableChange, TableUpdate, UplinkRecord, UplinkTopic};
+use switchyard_registry::{
+    Delta, FullRow, Name, TableChange, TableUpdate, UplinkRecord, UplinkTopic,
+};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::context::UplinkContext;
@@ -16,18 +19,26 @@ use crate::timers::UPLINK_HOLD;
 /// How long another node gets to open an uplink that a reload has removed from its holder.
 const RELOAD_GRACE: Duration = Duration::from_secs(2);
 
-/// Runs until the registry ends.
+/// Never returns.
 pub(super) async fn watch_table(cx: UplinkContext) {
-    let mut feed = cx.registry.table_feed();
+    let (sender, mut updates) = mpsc::unbounded_channel();
+    let _observer = cx.registry.observe_table(move |update| {
+        let is_record = |row: &FullRow| !row.registration.name.domain.is_domain();
+        if let TableUpdate::Entry(delta) = &update
+            && !(delta.changes.iter().filter_map(TableChange::row)).any(is_record)
+        {
+            return;
+        }
+        let _stopped = sender.send(update);
+    });
     // When each uplink is forgotten, unless it has a row by then.
     let mut expiries = HashMap::<Name, Instant>::default();
     loop {
         let next = expiries.values().min().copied();
         let connected = tokio::select! {
-            update = feed.next() => match update {
-                None => return,
-                Some(TableUpdate::Entry(delta)) => apply(&cx, &delta, &mut expiries),
-                Some(TableUpdate::Whole(table)) => {
+            Some(update) = updates.recv() => match update {
+                TableUpdate::Entry(delta) => apply(&cx, &delta, &mut expiries),
+                TableUpdate::Whole(table) => {
                     let at = Instant::now() + UPLINK_HOLD;
                     expiries.extend(cx.table.listed().into_iter().map(|name| (name, at)));
                     apply(&cx, &table, &mut expiries)

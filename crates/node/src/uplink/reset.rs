@@ -21,7 +21,7 @@ const CUT_OFF_TEXT: &str =
 
 /// Shows each instance the state of its domain's uplinks. Never returns.
 pub(super) async fn watch_gaps(cx: UplinkContext) {
-    let mut feed = cx.cluster.locals.by_domain.feed();
+    let mut feed = cx.feed();
     loop {
         let changed = feed.next().await;
         for (domain, group) in cx.table.groups_of(&changed) {
@@ -49,7 +49,7 @@ fn epochs(cx: &UplinkContext, group: &UplinkGroup, topic: UplinkTopic) -> Vec<u3
 /// or whose node is cut off from it.
 /// Never returns.
 pub(super) async fn watch_outages(cx: UplinkContext) {
-    let mut feed = cx.cluster.locals.by_domain.feed();
+    let mut feed = cx.feed();
     loop {
         let changed = feed.next().await;
         for (domain, group) in cx.table.groups_of(&changed) {

@@ -21,7 +21,7 @@ type Tracker = LossTracker<TokenDigest>;
 
 /// Never returns.
 pub(super) async fn watch_losses(cx: UplinkContext) {
-    let mut feed = cx.cluster.locals.by_domain.feed();
+    let mut feed = cx.feed();
     let mut trackers = HashMap::<Name, Tracker>::default();
     loop {
         let changed = feed.next().await;

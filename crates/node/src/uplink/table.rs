@@ -252,6 +252,10 @@ impl Uplinks {
         self.groups.load().get(domain).cloned()
     }
 
+    pub(crate) fn has_domain(&self, domain: &str) -> bool {
+        self.groups.load().contains_key(domain)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.groups.load().is_empty()
     }

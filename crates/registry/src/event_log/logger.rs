@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::metrics::RaftServerMetrics;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::event;
@@ -16,24 +15,26 @@ use crate::table::{Delta, FullRow, TableChange};
 use crate::{Incarnation, NodeId};
 
 /// Logs cluster events from this node's first incarnation on, which skips the entries that it
-/// replays to catch up. Returns when the table is closed.
+/// replays to catch up.
 pub(crate) async fn log_events(core: Core, mut alive: watch::Receiver<Option<Incarnation>>) {
     let Ok(Some(incarnation)) = alive.wait_for(Option::is_some).await.map(|alive| *alive) else {
         return;
     };
     let mut metrics = core.raft.server_metrics();
     let mut quorum = core.quorum.subscribe();
-    let (joined, mut deltas) = core.replica.read_and_subscribe(joined_nodes);
+    let (sender, mut deltas) = mpsc::unbounded_channel();
+    let _observer = core.replica.observe_deltas(move |delta| {
+        if delta.changes.iter().any(|it| it.row().is_none()) {
+            let _stopped = sender.send(Arc::clone(delta));
+        }
+    });
+    let joined = core.replica.read(joined_nodes);
     let first = view(&core, &metrics.borrow_and_update());
     log_overview(core.id(), incarnation, &first, &joined);
     let mut logger = EventLogger::new(core.id(), first);
     loop {
         let delta = tokio::select! {
-            delta = deltas.recv() => match delta {
-                Ok(delta) => Some(delta),
-                Err(RecvError::Lagged(_)) => continue,
-                Err(RecvError::Closed) => return,
-            },
+            delta = deltas.recv() => delta,
             Ok(()) = metrics.changed() => None,
             Ok(()) = quorum.changed() => None,
         };

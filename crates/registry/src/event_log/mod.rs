@@ -2,13 +2,11 @@
 //! them, because an operator may have only one node's log.
 //!
 //! Owns only the last state that it logged. Reads from `cluster`, `raft` and `table`. Start at
-//! [`log_events`] in `logger.rs`. [`TableFeed`] gives the node the same changes.
+//! [`log_events`] in `logger.rs`.
 
 mod event;
-mod feed;
 mod logger;
 #[cfg(test)]
 mod logger_test;
 
-pub use feed::{TableFeed, TableUpdate};
 pub(crate) use logger::log_events;

@@ -8,12 +8,14 @@
 
 mod codec;
 pub(crate) mod disk;
+mod observers;
 mod replica;
 pub(crate) mod runtime;
 mod type_config;
 pub(crate) mod wire;
 
 pub(crate) use self::codec::InvalidMessage;
+pub use self::observers::{TableObserver, TableUpdate};
 #[cfg(test)]
 pub(crate) use self::replica::{MAX_HISTORY_CHANGES, MAX_HISTORY_DELTAS};
 pub(crate) use self::replica::{OutOfRange, Replica, ReplicaState};

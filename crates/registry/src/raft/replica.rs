@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use openraft::{EntryPayload, LogId, StoredMembership};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
 
+use super::observers::{Observers, TableObserver, TableUpdate};
 use super::type_config::{LogEntry, RaftMember};
 use crate::table::{CommandBatch, Delta, RegistryTable, Routes, ServedHosts, TableCommand};
 use crate::{ClusterVersion, NodeId};
@@ -24,6 +25,8 @@ pub(crate) const MAX_HISTORY_CHANGES: usize = 8 * MAX_HISTORY_DELTAS;
 /// visible to all of them under one lock, so a snapshot and the deltas after it are consistent.
 #[derive(Debug)]
 pub(crate) struct Replica {
+    /// Held from before a change until they have seen it. They can read `inner` meanwhile.
+    observers: Mutex<Observers>,
     inner: RwLock<Inner>,
     routes: Arc<Routes>,
     applied: watch::Sender<u64>,
@@ -77,6 +80,7 @@ impl Replica {
     pub(crate) fn with_hosts(hosts: ServedHosts) -> Self {
         Self {
             hosts,
+            observers: Mutex::default(),
             inner: RwLock::default(),
             routes: Arc::default(),
             applied: watch::Sender::new(0),
@@ -133,18 +137,28 @@ impl Replica {
         })
     }
 
-    /// Reads the table and atomically subscribes to the deltas after that state.
-    pub(crate) fn read_and_subscribe<T>(
+    /// Passes each future delta to `observer`. That of a snapshot has all entries that it replaces.
+    pub(crate) fn observe_deltas(
         &self,
-        read: impl FnOnce(&ReplicaState) -> T,
-    ) -> (T, broadcast::Receiver<Arc<Delta>>) {
-        let inner = self.inner.read();
-        (read(&inner.state), self.deltas.subscribe())
+        mut observer: impl FnMut(&Arc<Delta>) + Send + 'static,
+    ) -> TableObserver {
+        self.observers.lock().add(move |delta, _| observer(delta))
     }
 
-    /// Subscribes to future deltas.
-    pub(crate) fn deltas(&self) -> broadcast::Receiver<Arc<Delta>> {
-        self.deltas.subscribe()
+    /// See [`crate::Registry::observe_table`].
+    pub(crate) fn observe_table(
+        self: &Arc<Self>,
+        mut observer: impl FnMut(TableUpdate) + Send + 'static,
+    ) -> TableObserver {
+        let (replica, mut observers) = (Arc::clone(self), self.observers.lock());
+        let whole = move || {
+            replica.read(|it| RegistryTable::default().difference(&it.table, it.revision()))
+        };
+        observer(TableUpdate::Whole(whole()));
+        observers.add(move |delta, has_gap| match has_gap {
+            true => observer(TableUpdate::Whole(whole())),
+            false => observer(TableUpdate::Entry(Arc::clone(delta))),
+        })
     }
 
     /// Subscribes to future deltas for a watcher that has seen `revision`. Also returns the current
@@ -188,7 +202,7 @@ impl Replica {
         membership: Option<openraft::Membership<u64, RaftMember>>,
         batch: Option<&CommandBatch>,
     ) {
-        let mut inner = self.inner.write();
+        let (observers, mut inner) = (self.observers.lock(), self.inner.write());
         let Inner { state, history, .. } = &mut *inner;
         if membership.is_some() || batch.is_some_and(removes_node) {
             // Woken readers block on the lock until the entry is applied.
@@ -221,7 +235,9 @@ impl Replica {
         let delta = Arc::new(delta);
         history.push(Arc::clone(&delta));
         // Fails only if there are no subscribers.
-        let _ = self.deltas.send(delta);
+        let _ = self.deltas.send(Arc::clone(&delta));
+        drop(inner);
+        observers.call(&delta, false);
     }
 
     /// Replaces the table with that of a snapshot.
@@ -231,10 +247,10 @@ impl Replica {
         applied: Option<LogId<u64>>,
         membership: StoredMembership<u64, RaftMember>,
     ) {
-        let mut inner = self.inner.write();
+        let (observers, mut inner) = (self.observers.lock(), self.inner.write());
         table.assume_hosts(&self.hosts);
         let revision = applied.map_or(0, |log_id| log_id.index);
-        let delta = inner.state.table.difference(&table, revision);
+        let delta = Arc::new(inner.state.table.difference(&table, revision));
         if inner.state.table.away != table.away {
             self.routes.invalidate();
         }
@@ -253,8 +269,10 @@ impl Replica {
         self.declaration_changes.send_replace(());
         self.routes.apply(&inner.state.table, &delta);
         if !delta.changes.is_empty() {
-            let _ = self.deltas.send(Arc::new(delta));
+            let _ = self.deltas.send(Arc::clone(&delta));
         }
+        drop(inner);
+        observers.call(&delta, true);
     }
 
     /// Wakes the tasks that wait for a log index to be applied.

@@ -399,6 +399,10 @@ impl DesiredRows {
         self.last_seq
     }
 
+    pub(crate) fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
     /// Whether all names that were marked up to `dirty_seq` have been settled.
     pub(crate) fn is_settled_until(&self, dirty_seq: DirtySeq) -> bool {
         let first = self.dirty.keys().next();

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -157,23 +156,19 @@ impl Reconciler {
 // === background tasks ===
 
 impl Reconciler {
-    /// Watches the deltas for changes to this node's names, and publishes losses. Runs until the
-    /// replica is dropped.
+    /// Watches the deltas for changes to this node's names, and publishes losses. Never returns.
     pub(crate) async fn follow(self) {
-        let mut deltas = self.core.replica.deltas();
-        loop {
-            match deltas.recv().await {
-                Ok(delta) => {
-                    let losses = self.desired.lock().follow(&delta);
-                    losses.iter().for_each(|it| self.publish(it));
-                }
-                Err(RecvError::Lagged(_)) => {
-                    self.desired.lock().mark_all_dirty();
-                }
-                Err(RecvError::Closed) => return,
+        let replica = Arc::clone(&self.core.replica);
+        let _observer = replica.observe_deltas(move |delta| {
+            let mut desired = self.desired.lock();
+            let (losses, is_dirty) = (desired.follow(delta), desired.is_dirty());
+            drop(desired);
+            losses.iter().for_each(|it| self.publish(it));
+            if is_dirty || delta.changes.iter().any(|it| it.row().is_none()) {
+                self.dirty.notify_one();
             }
-            self.dirty.notify_one();
-        }
+        });
+        std::future::pending().await
     }
 
     /// Proposes the missing changes in each incarnation of the node.

@@ -1,15 +1,14 @@
 //! The methods of [`Registry`] for individual instances: their roles, draining, holds and
 //! resumption.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use super::Registry;
-use crate::event_log::TableFeed;
 use crate::pb::registry::Component;
 use crate::raft::ReplicaState;
+use crate::raft::{TableObserver, TableUpdate};
 use crate::service::convert;
 use crate::table::{NodeView, TableCommand};
 use crate::{
@@ -79,10 +78,13 @@ impl Registry {
         })
     }
 
-    /// Subscribes to this node's copy of the table.
-    #[must_use]
-    pub fn table_feed(&self) -> TableFeed {
-        TableFeed::new(Arc::clone(&self.core.replica))
+    /// Passes this node's copy of the table to `observer`, and then each change. The next change waits
+    /// for `observer`, which must therefore be short.
+    pub fn observe_table(
+        &self,
+        observer: impl FnMut(TableUpdate) + Send + 'static,
+    ) -> TableObserver {
+        self.core.replica.observe_table(observer)
     }
 
     /// The API's row for an instance of this node, once it is committed.

@@ -85,6 +85,19 @@ pub enum IncarnationEnd {
     Unknown,
 }
 
+impl TableChange {
+    /// `None` for the change of a node.
+    #[must_use]
+    pub const fn row(&self) -> Option<&FullRow> {
+        match self {
+            Self::Added(row) | Self::Removed(row) | Self::Updated(row) | Self::Awaited(row) => {
+                Some(row)
+            }
+            Self::NodeJoined { .. } | Self::NodeGone { .. } => None,
+        }
+    }
+}
+
 impl FullRow {
     /// The domains at which it is reached (contract R4).
     #[must_use]

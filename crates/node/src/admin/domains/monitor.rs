@@ -98,7 +98,8 @@ impl DomainMonitor {
 
     /// Counts reconnects. Never returns.
     pub(crate) async fn run(self: Arc<Self>) -> Infallible {
-        let mut feed = self.switch.locals().by_domain.feed();
+        let is_configured = self.exchange.observer.is_configured();
+        let mut feed = self.switch.locals().by_domain.feed(is_configured);
         loop {
             let (changed, began) = (feed.next().await, Instant::now());
             let most = self.count_reconnects(&changed);

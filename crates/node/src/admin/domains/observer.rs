@@ -88,6 +88,12 @@ impl Observer {
         self.report.borrow().clone()
     }
 
+    /// Tells whether this node's configuration names a domain, also after a reload.
+    pub(super) fn is_configured(&self) -> impl Fn(&str) -> bool + use<> {
+        let reports = self.report.subscribe();
+        move |domain| reports.borrow().configured(domain).is_some()
+    }
+
     /// Waits until the report's version differs from `seen`.
     pub(super) async fn changed(&self, seen: u64) {
         let mut reports = self.report.subscribe();
@@ -95,9 +101,13 @@ impl Observer {
         drop(reports.wait_for(|report| report.version != seen).await);
     }
 
-    /// Looks at all domains periodically, and at those that have changed at once and soon after.
+    /// Looks at all domains periodically. Those with an uplink or a connector also get a look when they
+    /// change, and another soon after.
     pub(super) async fn run(&self) -> Infallible {
-        let mut feed = self.switch.locals().by_domain.feed();
+        let switch = self.switch.clone();
+        let mut feed = self.switch.locals().by_domain.feed(move |name| {
+            switch.uplinks.table.has_domain(name) || switch.locals().may_have_connector(name)
+        });
         let mut all_due = Instant::now();
         // The domains that have just changed, or whose command is starting.
         let mut busy = None;

@@ -76,7 +76,8 @@ struct Driver {
     callers: Mutex<Callers>,
     /// Never held during an action, because a writer asks for permits under locks of its own.
     lifecycle: Mutex<Lifecycle>,
-    deadline_moved: Notify,
+    /// The machine has an earlier deadline, or has begun to wait for the table.
+    is_due: Notify,
 }
 
 type Callers = HashMap<ConnectionId, oneshot::Sender<Result<Admission, RegisterError>>>;
@@ -95,7 +96,7 @@ impl Instances {
             meters,
             callers: Mutex::default(),
             lifecycle: Mutex::default(),
-            deadline_moved: Notify::new(),
+            is_due: Notify::new(),
         })))
     }
 
@@ -103,9 +104,11 @@ impl Instances {
     pub(crate) async fn run(self: Arc<Self>, mut losses: UnboundedReceiver<Loss>) {
         let (this, registry) = (&self.0, &self.0.registry);
         let (mut incarnation, mut quorum) = (registry.incarnation(), registry.quorum_lost());
-        let (cluster, table) = (Arc::clone(&this.cluster), registry.table_feed());
-        spawn(async move { cluster.report_changes(table).await });
-        let (mut feed, mut changed) = (this.cluster.locals.by_domain.feed(), None);
+        spawn(Arc::clone(&this.cluster).report_changes());
+        let cluster = Arc::clone(&this.cluster);
+        // Only a connector waits for the rows of its name.
+        let is_wanted = move |name: &str| cluster.locals.may_have_connector(name);
+        let (mut feed, mut changed) = (this.cluster.locals.by_domain.feed(is_wanted), None);
         loop {
             let seen = registry.routes().generation();
             while let Ok(loss) = losses.try_recv() {
@@ -116,7 +119,7 @@ impl Instances {
                 Some(Changed::Only(domains)) => lifecycle.tick_for(&domains, cx),
                 None => lifecycle.tick_for(&[], cx),
             });
-            let deadline = this.lifecycle.lock().deadline();
+            let (deadline, waits_for_table) = this.lifecycle.lock().wakes();
             tokio::select! {
                 loss = losses.recv() => match loss {
                     Some(loss) => this.update(|it, cx| it.lost(&loss, cx)),
@@ -129,8 +132,8 @@ impl Instances {
                     changed = Some(Changed::All);
                 }
                 domains = feed.next() => changed = Some(domains),
-                () = registry.routes().changed(seen) => {}
-                () = this.deadline_moved.notified() => {}
+                () = registry.routes().changed(seen), if waits_for_table => {}
+                () = this.is_due.notified() => {}
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             }
         }
@@ -347,12 +350,10 @@ impl Driver {
         event: impl FnOnce(&mut Lifecycle, Context<'_>) -> T,
     ) -> T {
         let (result, actions, now) = self.read(|lifecycle, cx| {
-            let (before, result) = (lifecycle.deadline(), event(lifecycle, cx));
-            if lifecycle
-                .deadline()
-                .is_some_and(|at| before.is_none_or(|it| at < it))
-            {
-                self.deadline_moved.notify_one();
+            let ((before, waited), result) = (lifecycle.wakes(), event(lifecycle, cx));
+            let (deadline, waits) = lifecycle.wakes();
+            if waits && !waited || deadline.is_some_and(|at| before.is_none_or(|it| at < it)) {
+                self.is_due.notify_one();
             }
             (result, lifecycle.take_actions(), cx.now)
         });

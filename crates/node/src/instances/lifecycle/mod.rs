@@ -241,7 +241,7 @@ impl Lifecycle {
         }
     }
 
-    /// Call it when the table or the quorum has changed, and at [`Self::deadline`].
+    /// Call it when the table or the quorum has changed, and at the [deadline](Self::wakes).
     pub(super) fn tick(&mut self, cx: Context<'_>) {
         let settled = std::mem::take(&mut self.settled).into_iter();
         self.watched
@@ -296,8 +296,9 @@ impl Lifecycle {
         (self.damper.delayed, self.names_lost)
     }
 
-    pub(super) const fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    /// When [`Self::tick_for`] is due: at the deadline, and with each change of the table if true.
+    pub(super) fn wakes(&self) -> (Option<Instant>, bool) {
+        (self.deadline, !self.watched.is_empty())
     }
 
     /// Call it after each event.

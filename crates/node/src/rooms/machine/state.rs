@@ -85,6 +85,11 @@ impl Rooms {
         notices.map(|(_, stanza, ..)| stanza.clone()).collect()
     }
 
+    /// Whether a change of the routes can matter.
+    pub(crate) fn has_views(&self) -> bool {
+        !self.services.is_empty()
+    }
+
     /// The routes have changed.
     pub(crate) fn outdate_views(&mut self) {
         self.unviewed.extend(self.services.keys().cloned());
