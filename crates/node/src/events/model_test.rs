@@ -12,6 +12,7 @@ const RETENTION: Retention = Retention {
     latest: 16,
     each: 2,
     reserved: 5,
+    slack: 4,
 };
 
 struct World {

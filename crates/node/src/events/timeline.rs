@@ -21,6 +21,8 @@ pub(super) struct Retention {
     pub(super) each: usize,
     /// The limit on those for takeovers and nodes together, and again for all other kinds.
     pub(super) reserved: usize,
+    /// The others are discarded after this many changes, because that sorts all events.
+    pub(super) slack: usize,
 }
 
 impl Retention {
@@ -28,6 +30,7 @@ impl Retention {
         latest: 1000,
         each: 20,
         reserved: 500,
+        slack: 1000,
     };
 
     pub(super) const fn max_events(self) -> usize {
@@ -98,7 +101,7 @@ impl Timeline {
         }
         entry.insert_entry(self.position);
         self.events.insert(self.position, (scope, Box::new(event)));
-        if self.position - self.trimmed > self.retention.latest as u64 / 4 {
+        if self.position - self.trimmed > self.retention.slack as u64 {
             self.trim();
         }
         true

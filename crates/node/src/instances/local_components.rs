@@ -2,7 +2,7 @@
 
 use std::hash::Hash;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
@@ -41,6 +41,8 @@ pub(crate) struct LocalComponents {
     /// The same instances by registration, plus those with a pending takeover, which other nodes
     /// may see first.
     registrations: ShardedMap<RegistrationId, Arc<LocalInstance>>,
+    /// Spares most nodes the search for a prefix in `names`.
+    has_had_prefix: AtomicBool,
     /// The entries of `registrations`, by connection.
     connections: ShardedMap<u64, Arc<LocalInstance>>,
     /// Former instances of each domain, until their outboxes are settled.
@@ -65,6 +67,7 @@ impl LocalComponents {
             names: ShardedMap::default(),
             domains: ShardedMap::default(),
             registrations: ShardedMap::default(),
+            has_had_prefix: AtomicBool::new(false),
             connections: ShardedMap::default(),
             leaving: ShardedMap::default(),
             draining: Mutex::default(),
@@ -224,7 +227,8 @@ impl LocalComponents {
         };
         let by_prefix = || self.names.get(&Name::of_prefix(DomainKey::read(name)?));
         self.domains.get(name).is_some_and(|all| may_have(&all))
-            || by_prefix().is_some_and(|all| may_have(&all))
+            || self.has_had_prefix.load(Ordering::Acquire)
+                && by_prefix().is_some_and(|all| may_have(&all))
     }
 
     /// The instance at `domain` that has `outbox`.
@@ -318,6 +322,7 @@ impl LocalComponents {
     /// Gives `instance` its name, beside the instances that have it.
     pub(crate) fn insert(&self, instance: &Arc<LocalInstance>) {
         self.announce(instance);
+        (self.has_had_prefix).fetch_or(instance.name.is_subdomain, Ordering::Release);
         attach(&self.names, instance.name.clone(), instance);
         for domain in instance.name.domains(&*self.hosts) {
             // A connection that registers again keeps its outbox, which will not settle while it is

@@ -367,9 +367,11 @@ impl Driver {
         let (this, registry) = (Arc::clone(self), &self.registry);
         match action {
             Action::Register(connection, new, placement, record) => {
-                let (registry, id) = (registry.clone(), new.id);
+                let (driver, id) = (Arc::clone(self), new.id);
                 let mut result = Box::pin(maybe_done(async move {
-                    registry.register_with_record(new, placement, record).await
+                    (driver.registry)
+                        .register_with_record(new, placement, record)
+                        .await
                 }));
                 // The first poll requests the row, which must precede its removal.
                 result.as_mut().now_or_never();
