@@ -65,6 +65,11 @@ impl InputAcks {
         self.is_outdated |= may_be_old && !self.released.is_cancelled() && is_hung_up();
     }
 
+    /// No acknowledgement will follow.
+    pub(super) fn give_up(&mut self) {
+        self.is_outdated |= !self.released.is_cancelled();
+    }
+
     pub(super) const fn note_stanza(&mut self) {
         self.received = self.received.wrapping_add(1);
     }

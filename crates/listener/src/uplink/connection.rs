@@ -356,6 +356,7 @@ impl HostStream {
             // Such a server would handle the bounced stanzas after newer ones.
             let must_reset = is_shared && !unacknowledged.is_empty();
             reader.handler.session.replaced();
+            reader.handler.acks.iter_mut().for_each(InputAcks::give_up);
             match finished.socket {
                 Some(socket) if must_reset => {
                     let _already_closed =

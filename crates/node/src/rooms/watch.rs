@@ -39,9 +39,8 @@ impl Rejoin {
         };
         // Only a subdomain's name stands for several domains.
         let samples = stanzas.get(..1).filter(|_| !instance.name.is_subdomain);
-        let has_busy = || runs(bytes, samples.unwrap_or(stanzas)).any(is_busy);
         let changes_join = |stanza| Element(bytes, stanza).may_change_join();
-        stanzas.iter().any(changes_join) || self.recorded_joins() > 0 && has_busy()
+        stanzas.iter().any(changes_join) || runs(bytes, samples.unwrap_or(stanzas)).any(is_busy)
     }
 
     /// Lets `push` queue `delivery` for `instance`, or give it to a [`Keep`] if some of it must wait.
@@ -100,6 +99,11 @@ impl Rejoin {
             }
             result
         })
+    }
+
+    /// Whether `stanza` is the join of a user who is not in that room.
+    pub(crate) fn is_new_join(&self, stanza: Element<'_>) -> bool {
+        stanza.is_join() && self.read(|rooms| rooms.is_new_join(stanza))
     }
 
     pub(crate) fn source(&self, outbox: &Outbox) -> RoomSource {

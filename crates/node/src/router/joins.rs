@@ -15,7 +15,7 @@ use super::route::{ComponentTarget, Route, RouteSink, RouteTarget, Wait};
 use crate::events::EventKind;
 use crate::instances::{ClusterView, LocalInstance};
 use crate::peer::DeliveryOutcome;
-use crate::rooms::{DomainView, Keep, OpenUplink, Recipient, RoomInstance, RoomRouter};
+use crate::rooms::{DomainView, Element, Keep, OpenUplink, Recipient, RoomInstance, RoomRouter};
 use crate::stanzas::FramedDelivery;
 use crate::undeliverable::{Rejections, Undeliverable};
 use crate::uplink::Uplink;
@@ -65,21 +65,33 @@ impl Dispatcher {
         };
         let is_adopted = self.is_adopted(&delivery);
         let is_late = |domain: &Domain, from: &[u8]| {
-            !is_adopted && self.has_lost_uplink(source, domain, from)
+            !is_adopted && self.has_lost_uplink(Some(source), domain, from)
         };
         self.rejoin
             .deliver(self, (instance, delivery), is_late, push)
     }
 
-    /// Whether the user `from` reaches `domain` through uplinks that are now open on other nodes than
-    /// `node`.
-    fn has_lost_uplink(&self, node: NodeId, domain: &Domain, from: &[u8]) -> bool {
+    /// Bounces `stanza`, which came on a replaced uplink, if it is a join that its user's leave can have
+    /// overtaken. Returns whether it did.
+    pub(super) fn bounce_late_join(self: &Arc<Self>, stanza: Element<'_>) -> bool {
+        let is_late = self.rejoin.is_new_join(stanza)
+            && jid::prepared_domain(stanza.to())
+                .is_ok_and(|domain| self.has_lost_uplink(None, &domain, stanza.from()));
+        if is_late {
+            let join = Delivery::reply(Bytes::copy_from_slice(stanza.xml()), 1);
+            self.bounce(&join, Undeliverable::Uncertain);
+        }
+        is_late
+    }
+
+    /// Whether the user `from` reaches `domain` through uplinks that are now open, and not on `node`.
+    fn has_lost_uplink(&self, node: Option<NodeId>, domain: &Domain, from: &[u8]) -> bool {
         let Some(group) = self.resolver.uplinks.group_of(domain) else {
             return false;
         };
         let is_elsewhere = |uplink| {
             self.open_row(uplink)
-                .is_some_and(|it| it.connection.0 != node)
+                .is_some_and(|it| Some(it.connection.0) != node)
         };
         group.all.iter().all(is_elsewhere)
             && self.cluster.topology.federation().is_none()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender};
+use switchyard_listener::{ConnectionId, Delivery, Domain, Meter, Outbox, Sender, Stanza};
 use switchyard_registry::Name;
 
 use super::batch::Envelope;
@@ -15,6 +15,7 @@ use super::route::{ComponentTarget, RouteSink};
 use super::session::RouterSession;
 use super::switch::Switch;
 use crate::instances::{InstanceRouter, LocalInstance, StreamKey};
+use crate::rooms::Element;
 use crate::undeliverable::Undeliverable;
 use crate::uplink::UplinkRouter;
 
@@ -103,6 +104,10 @@ impl UplinkRouter for Switch {
             Dispatcher::bounce(dispatcher, &batch.delivery, Undeliverable::Away);
         }
         may_return
+    }
+
+    fn bounce_late_join(&self, bytes: &[u8], stanza: &Stanza) -> bool {
+        self.dispatcher.bounce_late_join(Element(bytes, stanza))
     }
 
     fn is_local(&self, domain: &Domain) -> bool {

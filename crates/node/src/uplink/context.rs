@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router};
+use switchyard_listener::{Delivery, Domain, Meter, Outbox, Router, Stanza};
 use switchyard_registry::{
     Incarnation, Name, NodeId, RecordKey, Registration, Registry, UplinkRecord, UplinkTopic,
 };
@@ -45,6 +45,10 @@ pub(crate) trait UplinkRouter: Router {
     /// Bounces the stanzas from `origin` that are queued or on a broken link. True if another node can
     /// still return stanzas for `domain`.
     fn bounce_waiting(&self, origin: &Arc<Outbox>, domain: &Domain) -> bool;
+
+    /// Bounces a stanza of a replaced connection if it is a room join that may be outdated. Returns
+    /// whether it did.
+    fn bounce_late_join(&self, bytes: &[u8], stanza: &Stanza) -> bool;
 
     /// Whether `domain` is a served host, or a component has it or is expected to.
     fn is_local(&self, domain: &Domain) -> bool;
@@ -153,7 +157,10 @@ impl UplinkContext {
     /// The longest hold among the uplinks that `name` requires and lacks.
     fn missing_uplink(&self, name: &Name, is_resuming: bool) -> Option<Duration> {
         let (domains, now) = (name.domains(&*self.cluster.hosts), Instant::now());
-        let holds = domains.iter().filter_map(|domain| {
+        let domains = domains
+            .iter()
+            .filter(|it| self.table.has_domain(it.as_str()));
+        let holds = domains.filter_map(|domain| {
             let group = self
                 .table
                 .group_of(&Domain::prepare(domain.as_str()).ok()?)?;

@@ -162,6 +162,33 @@ fn contract_u7_a_node_that_is_drained_while_its_server_is_frozen_still_reads_fro
 }
 
 #[test]
+fn contract_u7_a_join_on_a_replaced_connection_bounces_and_a_message_arrives() -> Result<()> {
+    simulated(|| {
+        // This server is slow to close the old connection, and writes to it until then.
+        let host = Host::start_with("", SecondConnection::Share)?;
+        start(1, &host)?.run(|cluster| {
+            let mut gateway = cluster[0].connect(GATEWAY)?;
+            host.wait_for_probes()?;
+            host.fail(HostFailure::Discarding);
+            while host.accepted() < 2 {
+                thread::sleep(SECOND / 10);
+            }
+            host.fail(HostFailure::None);
+            thread::sleep(SECOND / 5);
+            ensure!(host.connections(GATEWAY) == 2);
+            let join = format!(
+                "<presence from='{USER}/r' to='room@{GATEWAY}/romeo' id='join'>\
+                 <x xmlns='http://jabber.org/protocol/muc'/></presence>"
+            );
+            host.send(GATEWAY, &join)?;
+            host.send_message(USER, GATEWAY, "late")?;
+            gateway.receive_message("late")?;
+            expect_bounce(&host, "join", SECOND)
+        })
+    })
+}
+
+#[test]
 fn contract_p2_stanzas_that_wait_for_a_gateway_keep_their_order_if_the_uplink_reconnects()
 -> Result<()> {
     simulated(|| {

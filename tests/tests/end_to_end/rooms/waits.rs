@@ -77,6 +77,20 @@ fn contract_j4_a_room_that_ignores_the_replay_delays_chats_by_3_seconds() -> Res
 }
 
 #[test]
+fn contract_d2_j4_a_waiting_chat_keeps_its_place_when_the_last_join_ends() -> Result<()> {
+    simulate!();
+    play(1, "standby", |scene| {
+        let service = stall(scene, scene.populate(0, &["amy"])?, 0)?;
+        scene.send("chat", "amy", "contact", "one")?;
+        scene.expect_nothing(&service, SECOND)?;
+        scene.leave("amy", "room")?;
+        service.expect(&["room: amy leaves"])?;
+        scene.send("chat", "amy", "contact", "two")?;
+        service.expect(&["contact: amy says one", "contact: amy says two"])
+    })
+}
+
+#[test]
 fn contract_j4_each_confirmation_gives_the_other_replays_30_seconds_more() -> Result<()> {
     simulate!();
     play(1, "standby", |scene| {

@@ -38,7 +38,7 @@ pub(super) struct HostSession<R: UplinkRouter> {
     hosts: ServerHosts,
     probes: Arc<Probes>,
     announced: HashMap<Domain, Arc<Announcements>>,
-    /// Its late input is only routed.
+    /// Its late input announces nothing.
     is_replaced: bool,
     overlap: Arc<ConnectionOverlap>,
     queries: QueryGate,
@@ -50,6 +50,8 @@ pub(super) struct HostSession<R: UplinkRouter> {
 /// What to do with a stanza from the server.
 enum StanzaAction {
     Route,
+    /// A presence on a replaced connection, which newer ones can have overtaken.
+    LatePresence,
     Announce(Domain, Announcement),
     TrackPresence(Arc<Announcements>),
     /// The cluster has no uplink to this server for the recipient's domain.
@@ -144,7 +146,10 @@ impl<R: UplinkRouter> HostSession<R> {
             }
         }
         if self.is_replaced {
-            return StanzaAction::Route;
+            return match stanza.kind {
+                StanzaKind::Presence => StanzaAction::LatePresence,
+                _ => StanzaAction::Route,
+            };
         }
         if stanza.kind != StanzaKind::Presence {
             return Announcement::parse(bytes, stanza).map_or(StanzaAction::Route, |it| {
@@ -207,6 +212,7 @@ impl<R: UplinkRouter> HostSession<R> {
     ) -> bool {
         let is_stored = match action {
             StanzaAction::Route => false,
+            StanzaAction::LatePresence => return self.router.bounce_late_join(bytes, stanza),
             StanzaAction::Announce(..)
                 if is_trusted && self.overlap.capture(stanza.span.of(bytes)) =>
             {
