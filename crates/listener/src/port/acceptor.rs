@@ -62,12 +62,14 @@ impl Acceptor {
     }
 
     /// Spawns `serve` on `connections` for each connection, until the listener stops.
-    async fn accept<S>(self, connections: &TaskTracker, serve: impl Fn(AcceptedSocket) -> S)
+    async fn accept<S>(mut self, connections: &TaskTracker, serve: impl Fn(AcceptedSocket) -> S)
     where
         S: Future<Output = ()> + Send + 'static,
     {
         let port = &self.port;
         let mut changes = port.config.subscribe();
+        // A reload can have come since the port was bound.
+        changes.mark_changed();
         let count_error = || ListenerMetrics::add(&port.metrics.accept_errors, 1);
         loop {
             let (socket, mut peer) = tokio::select! {
@@ -75,7 +77,7 @@ impl Acceptor {
                 () = port.stop.token.cancelled() => break,
                 () = port.stop.removed.cancelled() => break,
                 _ = changes.changed() => {
-                    sockets::set_backlog(&self.socket, port.config.current().backlog);
+                    sockets::reconfigure(&mut self.socket, &port.config.current());
                     port.slots.notify_limit_changed();
                     continue;
                 }
@@ -160,13 +162,6 @@ impl ListenerState {
         accepted: &AcceptedSocket,
     ) -> Option<NegotiationSlot> {
         self.slots.take_turn().await;
-        let peer = accepted.peer;
-        if let Err(error) = sockets::set_options(
-            accepted.socket.socket(),
-            self.config.current().write_timeout,
-        ) {
-            tracing::debug!(%error, %peer, "Socket options not set");
-        }
         let negotiating = tokio::select! {
             biased;
             () = self.stop.token.cancelled() => return None,

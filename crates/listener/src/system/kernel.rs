@@ -19,6 +19,8 @@ pub(crate) struct ListenOptions {
     pub(crate) ipv6_only: bool,
     pub(crate) reuse_port: bool,
     pub(crate) backlog: u32,
+    /// The kernel copies these to each connection, which saves a system call for each.
+    pub(crate) inherited: [SocketOption; 4],
 }
 
 pub(super) fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<TcpListener> {
@@ -37,14 +39,20 @@ pub(super) fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<
         socket.set_reuse_port(true)?;
     }
     socket.bind(&address.into())?;
-    set_backlog(&socket, options.backlog)?;
+    configure(&socket, options)?;
     socket.set_nonblocking(true)?;
     TcpListener::from_std(socket.into())
 }
 
-/// Starts to listen, or changes the backlog of a socket that already does.
-pub(super) fn set_backlog(socket: &impl AsFd, backlog: u32) -> io::Result<()> {
-    SockRef::from(socket).listen(i32::try_from(backlog).unwrap_or(i32::MAX))
+/// Starts to listen, or changes the backlog and the inherited options of a socket that already does.
+pub(super) fn configure(socket: &impl AsFd, options: ListenOptions) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    for option in options.inherited {
+        if let Err(error) = set(&socket, option) {
+            tracing::debug!(%error, ?option, "Socket option not set");
+        }
+    }
+    socket.listen(i32::try_from(options.backlog).unwrap_or(i32::MAX))
 }
 
 pub(super) fn set(socket: &Socket, option: SocketOption) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::kernel::{self, ListenOptions};
 use super::simulated_io::budgeted;
-use super::simulator::{SimulatedListener, simulator};
+use super::simulator::{SimulatedListener, SocketOption, simulator};
 use super::stream::TcpStream;
 
 /// A listening socket. Its methods behave and fail like those of Tokio's type.
@@ -15,8 +15,8 @@ use super::stream::TcpStream;
 pub enum TcpListener {
     /// A socket of the operating system.
     Real(tokio::net::TcpListener),
-    /// A socket of a simulator.
-    Simulated(Arc<dyn SimulatedListener>),
+    /// A socket of a simulator, with the options that its connections inherit.
+    Simulated(Arc<dyn SimulatedListener>, Vec<SocketOption>),
 }
 
 impl TcpListener {
@@ -24,7 +24,7 @@ impl TcpListener {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         match simulator() {
             None => tokio::net::TcpListener::bind(address).await.map(Self::Real),
-            Some(simulator) => simulator.listen(address).map(Self::Simulated),
+            Some(simulator) => simulator.listen(address).map(Self::simulated),
         }
     }
 
@@ -35,13 +35,23 @@ impl TcpListener {
     ) -> io::Result<Self> {
         match simulator() {
             None => bind().map(Self::Real),
-            Some(simulator) => simulator.listen(address).map(Self::Simulated),
+            Some(simulator) => simulator.listen(address).map(Self::simulated),
         }
     }
 
-    /// Listens on `address`. A simulator ignores the options.
+    fn simulated(listener: Arc<dyn SimulatedListener>) -> Self {
+        Self::Simulated(listener, Vec::new())
+    }
+
+    /// Listens on `address`. A simulator ignores the options, except for the inherited ones.
     pub(crate) fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<Self> {
-        Self::bind_with(address, || kernel::listen(address, options))
+        let Some(simulator) = simulator() else {
+            return kernel::listen(address, options).map(Self::Real);
+        };
+        Ok(Self::Simulated(
+            simulator.listen(address)?,
+            options.inherited.into(),
+        ))
     }
 
     /// The next connection, and the address that it comes from. Cancel safe.
@@ -51,9 +61,10 @@ impl TcpListener {
                 let (stream, peer) = listener.accept().await?;
                 Ok((TcpStream::Real(stream), peer))
             }
-            Self::Simulated(listener) => {
+            Self::Simulated(listener, inherited) => {
                 let (stream, peer) =
                     poll_fn(|cx| budgeted(cx, |cx| listener.poll_accept(cx))).await;
+                inherited.iter().for_each(|option| stream.set(*option));
                 Ok((TcpStream::Simulated(stream), peer))
             }
         }
@@ -63,7 +74,7 @@ impl TcpListener {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Real(listener) => listener.local_addr(),
-            Self::Simulated(listener) => Ok(listener.local_addr()),
+            Self::Simulated(listener, _) => Ok(listener.local_addr()),
         }
     }
 
@@ -73,15 +84,17 @@ impl TcpListener {
             Self::Real(listener) => {
                 tokio::net::TcpListener::from_std(listener.into_std()?).map(Self::Real)
             }
-            Self::Simulated(_) => Ok(self),
+            Self::Simulated(..) => Ok(self),
         }
     }
 
-    pub(crate) fn set_backlog(&self, backlog: u32) -> io::Result<()> {
+    /// Changes the backlog and the inherited options.
+    pub(crate) fn configure(&mut self, options: ListenOptions) -> io::Result<()> {
         match self {
-            Self::Real(listener) => kernel::set_backlog(listener, backlog),
-            Self::Simulated(_) => Ok(()),
+            Self::Real(listener) => kernel::configure(listener, options)?,
+            Self::Simulated(_, inherited) => *inherited = options.inherited.into(),
         }
+        Ok(())
     }
 }
 

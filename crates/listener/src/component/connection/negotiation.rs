@@ -28,6 +28,8 @@ use crate::xmpp::{CloseFrame, Component, StreamCondition, StreamError, Tree};
 
 /// Bytes that a component may send before its handshake is complete (contract S7).
 const MAX_BYTES: usize = 8 * 1024;
+/// The longest read before then, which spares a login a large buffer.
+const MAX_READ: usize = 512;
 /// Bytes that a component may pipeline while its name is being registered.
 const MAX_PIPELINED: usize = 64 * 1024;
 
@@ -408,7 +410,7 @@ impl<R: Registrar> ComponentNegotiation<'_, R> {
             () = self.stop.token.cancelled() => {
                 Err(self.stream.close(self.stop.reason()).into())
             }
-            read = self.buffer.read_from(&mut self.transport.reading, left) => match read? {
+            read = self.buffer.read_from(&mut self.transport.reading, left.min(MAX_READ)) => match read? {
                 0 => Err(self.stream.end().into()),
                 read => {
                     self.received += read;

@@ -36,6 +36,8 @@ const TLS: &str = "urn:ietf:params:xml:ns:xmpp-tls";
 /// The response to `<starttls/>`.
 const PROCEED: &[u8] = b"<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
 const END: &[u8] = b"</stream:stream>";
+/// Enough for a usual response header.
+const HEADER_CAPACITY: usize = 256;
 
 /// The server's side of one component stream.
 ///
@@ -172,7 +174,7 @@ impl ComponentStream {
         header: &StreamHeader,
         component: Component,
     ) -> Result<Bytes, CloseFrame> {
-        let mut out = BytesMut::new();
+        let mut out = BytesMut::with_capacity(HEADER_CAPACITY);
         let required = self.offered_tls() == Some(TlsMode::StartTlsRequired);
         let features = self.offers_features(header);
         self.write_header(Some(&component.domain), features, &mut out);
@@ -491,7 +493,10 @@ impl ComponentStream {
         client.supports_resumption = has("resumption");
         client.runs_command = client.supports_resumption && has("command");
         client.sends_heartbeats = client.runs_command && has("heartbeats");
-        let lease_key = value("leases").filter(|_| client.supports_resumption);
+        let lease_key = client
+            .supports_resumption
+            .then(|| value("leases"))
+            .flatten();
         client.lease_key = lease_key.map(Cow::into_owned);
         client.is_check = has(CHECK_FLAG);
     }
