@@ -7,7 +7,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use switchyard_listener::system::{self, HashMap};
 use switchyard_registry::{Caller, NodeEvent, NodeId, NodeInfo, Registry};
 use tokio::sync::Notify;
@@ -15,10 +17,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::log::EventLog;
+use super::log::{EventLog, pause_for};
 use super::proto::event_copies_client::EventCopiesClient;
 use super::proto::event_copies_server::{EventCopies, EventCopiesServer};
-use super::proto::{PullRequest, PullResponse};
+use super::proto::{Event, PullRequest, PullResponse};
 use super::timeline::Scope;
 
 /// How long a request waits for a change.
@@ -103,7 +105,7 @@ impl EventCopier {
         nodes.retain(|(id, _)| *id != self.registry.node_id());
         let calls = nodes.into_iter().map(|(id, node)| async move {
             let pulled = timeout(REFRESH_TIMEOUT, self.pull_from(id, &node, Scope::All)).await;
-            (!matches!(pulled, Ok(Ok(())))).then(|| node.name.to_string())
+            (!matches!(pulled, Ok(Ok(_)))).then(|| node.name.to_string())
         });
         let silent = futures::future::join_all(calls).await.into_iter().flatten();
         let mut silent: Vec<_> = silent.chain(self.registry.absent_members()).collect();
@@ -115,8 +117,8 @@ impl EventCopier {
         let mut scope = Scope::All;
         loop {
             let pulled = timeout(PULL_TIMEOUT, self.pull_from(id, &node, scope)).await;
-            scope = if matches!(pulled, Ok(Ok(()))) {
-                sleep(PAUSE).await;
+            scope = if let Ok(Ok(bytes)) = pulled {
+                sleep(PAUSE.max(pause_for(bytes))).await;
                 Scope::Own
             } else {
                 self.may_lack_events.notify_one();
@@ -126,8 +128,8 @@ impl EventCopier {
         }
     }
 
-    /// For [`Scope::Own`], it waits for a change.
-    async fn pull_from(&self, id: NodeId, node: &NodeInfo, scope: Scope) -> Result<(), Status> {
+    /// For [`Scope::Own`], it waits for a change. Returns the size of the events.
+    async fn pull_from(&self, id: NodeId, node: &NodeInfo, scope: Scope) -> Result<usize, Status> {
         let cursor = self.cursors.lock().get(&(id, scope)).copied();
         let (process, position) = cursor.unwrap_or_default();
         let request = PullRequest {
@@ -139,10 +141,17 @@ impl EventCopier {
         };
         let mut client = EventCopiesClient::new(self.registry.channel(node)?);
         let response = client.pull(request).await?.into_inner();
-        self.log.merge(response.events);
+        let bytes = response.events.iter().map(Bytes::len).sum();
+        let events: Result<_, _> = response
+            .events
+            .iter()
+            .map(|it| Event::decode(&it[..]))
+            .collect();
+        self.log
+            .merge(events.map_err(|error| Status::internal(error.to_string()))?);
         let cursor = (response.process, response.position);
         self.cursors.lock().insert((id, scope), cursor);
-        Ok(())
+        Ok(bytes)
     }
 }
 
@@ -166,7 +175,7 @@ impl EventCopies for EventCopier {
         }
         let (position, events) = self.log.since(after, scope);
         Ok(Response::new(PullResponse {
-            events,
+            events: events.iter().map(|it| it.encode_to_vec().into()).collect(),
             process: self.process,
             position,
         }))

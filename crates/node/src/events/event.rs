@@ -88,7 +88,7 @@ impl EventKind {
         let event = Event {
             id: self.id(subject),
             time_ms: unix_millis(at),
-            kind: self.to_string(),
+            kind: self.as_ref().to_owned(),
             ..fields
         };
         self.with_cause(event, &cause)

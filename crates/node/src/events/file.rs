@@ -1,6 +1,7 @@
 //! The events in the data directory: a format line, and then a length, a CRC-32 and an [`Event`]
 //! for each change. Changes are appended, and the file is replaced when it has grown too long.
 
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -14,7 +15,7 @@ use switchyard_listener::system::{self, spawn_blocking};
 use switchyard_registry::replace_private_file;
 use tokio::time::{sleep, timeout};
 
-use super::log::EventLog;
+use super::log::{EventLog, pause_for};
 use super::proto::Event;
 use super::timeline::{Retention, Scope};
 
@@ -24,9 +25,8 @@ const MAX_RECORDS: usize = 2 * Retention::DEFAULT.max_events();
 /// More than any file that a node writes.
 const MAX_FILE_BYTES: u64 = 32 * 1024 * 1024;
 const MAX_RECORD_BYTES: usize = 8 * 1024;
-/// The pause after a write has a fixed part, and a part that limits the bytes per second.
+/// The least time between two writes.
 const PAUSE: Duration = Duration::from_millis(20);
-const BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
 /// Appended events are synced once no further one has come for this long.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ impl EventFile {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             };
-            sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
+            sleep(PAUSE + pause_for(bytes)).await;
         }
     }
 
@@ -145,9 +145,9 @@ impl Writer {
     }
 }
 
-fn encode(events: &[Event]) -> Vec<u8> {
+fn encode(events: &[impl Borrow<Event>]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for body in events.iter().map(Message::encode_to_vec) {
+    for body in events.iter().map(|it| it.borrow().encode_to_vec()) {
         bytes.extend((body.len() as u32).to_le_bytes());
         bytes.extend(crc32fast::hash(&body).to_le_bytes());
         bytes.extend(body);

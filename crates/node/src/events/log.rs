@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use switchyard_listener::system;
@@ -17,6 +17,14 @@ use crate::signal::Signal;
 
 /// How many incarnations of this process are remembered.
 const MAX_INCARNATIONS: usize = 16;
+/// The most that a node saves, or pulls from one other node. A faster flood displaces most of its own
+/// events anyway.
+const BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
+
+/// The pause after copying so many bytes of events.
+pub(super) fn pause_for(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)
+}
 
 /// This node's copy of the cluster's events. Clones share it, and no method waits for I/O.
 #[derive(Clone, Default)]
@@ -159,6 +167,7 @@ impl EventLog {
     }
 
     pub(super) fn merge(&self, events: Vec<Event>) {
+        let events = events.into_iter().map(Arc::new).collect();
         if self.0.timeline.lock().merge(events) {
             self.0.changes.raise();
         }
@@ -208,7 +217,7 @@ impl EventLog {
     }
 
     /// The present position, and the events in `scope` that have changed after `position`.
-    pub(super) fn since(&self, position: u64, scope: Scope) -> (u64, Vec<Event>) {
+    pub(super) fn since(&self, position: u64, scope: Scope) -> (u64, Vec<Arc<Event>>) {
         let timeline = self.0.timeline.lock();
         (timeline.position(scope), timeline.since(position, scope))
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
 use switchyard_listener::system::HashMap;
 
@@ -50,7 +51,7 @@ pub(super) enum Scope {
 pub(super) struct Timeline {
     retention: Retention,
     /// By the position of their last change, each with the narrowest scope that has it.
-    events: BTreeMap<u64, (Scope, Box<Event>)>,
+    events: BTreeMap<u64, (Scope, Arc<Event>)>,
     /// The keys of `events`, by id.
     positions: HashMap<String, u64>,
     position: u64,
@@ -83,10 +84,10 @@ impl Timeline {
 
     /// Adds `event`, unless a better report of the same happening is known. True if it was added.
     pub(super) fn insert(&mut self, event: Event) -> bool {
-        self.add(event, Scope::Own)
+        self.add(Arc::new(event), Scope::Own)
     }
 
-    fn add(&mut self, event: Event, scope: Scope) -> bool {
+    fn add(&mut self, event: Arc<Event>, scope: Scope) -> bool {
         let entry = self.positions.entry(event.id.clone());
         if let Entry::Occupied(at) = &entry {
             let known = self.events.get(at.get());
@@ -100,7 +101,7 @@ impl Timeline {
             self.own_position = self.position;
         }
         entry.insert_entry(self.position);
-        self.events.insert(self.position, (scope, Box::new(event)));
+        self.events.insert(self.position, (scope, event));
         if self.position - self.trimmed > self.retention.slack as u64 {
             self.trim();
         }
@@ -108,7 +109,7 @@ impl Timeline {
     }
 
     /// Adds the events of another copy. True if that changed anything.
-    pub(super) fn merge(&mut self, events: Vec<Event>) -> bool {
+    pub(super) fn merge(&mut self, events: Vec<Arc<Event>>) -> bool {
         let (before, mut has_old) = (self.position, false);
         for event in events {
             let is_old = event.time_ms <= self.horizon;
@@ -134,10 +135,10 @@ impl Timeline {
     }
 
     /// The events in `scope` that have changed after `position`.
-    pub(super) fn since(&self, position: u64, scope: Scope) -> Vec<Event> {
+    pub(super) fn since(&self, position: u64, scope: Scope) -> Vec<Arc<Event>> {
         let changed = self.events.range(position.saturating_add(1)..);
         let changed = changed.filter(|(_, (own, _))| scope == Scope::All || *own == scope);
-        changed.map(|(_, (_, event))| Event::clone(event)).collect()
+        changed.map(|(_, (_, event))| Arc::clone(event)).collect()
     }
 
     /// The latest `limit` events that are wanted, the oldest first.
