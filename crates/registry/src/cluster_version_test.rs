@@ -75,10 +75,8 @@ async fn a_member_that_is_recorded_with_an_old_version_keeps_no_feature_off() {
             policy: Policy::Standby,
             ..Placement::default()
         };
-        registry
-            .register_with_record(new, placement, None)
-            .await
-            .unwrap();
+        let pending = registry.request(new, placement, None).unwrap();
+        registry.outcome(pending).await.unwrap();
     }
     registry.shutdown().await;
 }

@@ -67,7 +67,7 @@ pub use instance::{
     Succession, TokenDigest,
 };
 pub use joining::{JoinError, Recovery, RecoveryError};
-pub use name::{DomainKey, Name, PrepareDomain};
+pub use name::{DomainKey, DomainKeys, Name, PrepareDomain};
 pub use node_secret::NodeSecret;
 pub use pb::{cluster as cluster_api, registry as registry_api};
 pub use profile::{Findings, Profile, Setting};
@@ -82,7 +82,7 @@ pub use registration::{
     Registration, RegistrationId,
 };
 pub use registrations::{
-    DeclaredNames, DomainClaims, NameVote, RegistrationError, Ruling, Rulings,
+    DeclaredNames, DomainClaims, NameVote, PendingRegistration, RegistrationError, Ruling, Rulings,
 };
 pub use registry::{ClusterMember, Registry};
 pub use service::peer::{PeerGate, PeerServices};

@@ -1,8 +1,14 @@
 //! The names that components register, and the domains that they stand for.
 
 use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::{fmt, iter};
+
+use smallvec::{SmallVec, smallvec};
+
+/// The domains of a name. Only a prefix can have more than one.
+pub type DomainKeys = SmallVec<[DomainKey; 1]>;
 
 /// What a component registers: a domain, or a prefix under every host that its node serves.
 ///
@@ -42,9 +48,9 @@ impl Name {
 
     /// The domains at which the component is reached if its node serves `hosts`. Empty for a prefix
     /// without hosts.
-    pub fn domains(&self, hosts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<DomainKey> {
+    pub fn domains(&self, hosts: impl IntoIterator<Item = impl AsRef<str>>) -> DomainKeys {
         if !self.is_subdomain {
-            return vec![self.domain.clone()];
+            return smallvec![self.domain.clone()];
         }
         // Both parts are prepared, so the result is too. If it is still not a valid domain (too
         // long for DNS, say), no stanza can be addressed to it, which is harmless.
@@ -61,7 +67,7 @@ impl Name {
     ) -> impl Iterator<Item = Self> {
         let domains = match self.is_subdomain {
             true => self.domains(hosts),
-            false => Vec::new(),
+            false => DomainKeys::new(),
         };
         iter::once(self).chain(domains.into_iter().map(Self::of_domain))
     }
@@ -106,8 +112,12 @@ pub(crate) const MAX_LEN: usize = 1023;
 ///
 /// The caller prepares the string, so that two spellings of one domain yield the same key. The
 /// registry treats it as opaque. Cloning increments a reference count.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct DomainKey(Arc<str>);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DomainKey {
+    /// The first bytes of `text`, in its order. They decide most comparisons without a cache miss.
+    head: u64,
+    text: Arc<str>,
+}
 
 /// Prepares a domain from an API request in the same way as registered domains, or returns why it
 /// is invalid.
@@ -122,7 +132,14 @@ impl DomainKey {
     pub fn prepared(domain: impl Into<Arc<str>>) -> Self {
         let key = domain.into();
         debug_assert!(is_bounded(&key), "{key:?} is not a valid domain");
-        Self(key)
+        Self::new(key)
+    }
+
+    fn new(text: Arc<str>) -> Self {
+        let mut head = [0; size_of::<u64>()];
+        iter::zip(&mut head, text.bytes()).for_each(|(slot, byte)| *slot = byte);
+        let head = u64::from_be_bytes(head);
+        Self { head, text }
     }
 
     /// Accepts a key that another node has prepared. `None` if its length is invalid.
@@ -131,18 +148,18 @@ impl DomainKey {
     /// have the same table.
     #[must_use]
     pub fn read(name: &str) -> Option<Self> {
-        is_bounded(name).then(|| Self(name.into()))
+        is_bounded(name).then(|| Self::new(name.into()))
     }
 
     /// A sentinel that sorts before every valid key.
     pub(crate) fn least() -> Self {
-        Self("".into())
+        Self::new("".into())
     }
 
     /// The prepared name.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
@@ -150,27 +167,33 @@ fn is_bounded(name: &str) -> bool {
     (1..=MAX_LEN).contains(&name.len())
 }
 
+impl Hash for DomainKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
+    }
+}
+
 impl Borrow<str> for DomainKey {
     fn borrow(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
 impl AsRef<str> for DomainKey {
     fn as_ref(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
 impl fmt::Display for DomainKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
 impl fmt::Debug for DomainKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
+        fmt::Debug::fmt(&self.text, f)
     }
 }
 
@@ -191,6 +214,32 @@ mod tests {
             .iter()
             .map(DomainKey::to_string)
             .collect()
+    }
+
+    #[test]
+    fn keys_compare_like_their_texts() {
+        let texts = [
+            "a",
+            "a\0",
+            "a.b",
+            "ab",
+            "b",
+            "abcdefg",
+            "abcdefgh",
+            "abcdefgh.a",
+            "abcdefgh.b",
+            "é",
+        ];
+        for one in texts {
+            for other in texts {
+                assert_eq!(
+                    domain(one).cmp(&domain(other)),
+                    one.cmp(other),
+                    "{one} {other}"
+                );
+                assert_eq!(domain(one) == domain(other), one == other);
+            }
+        }
     }
 
     #[test]

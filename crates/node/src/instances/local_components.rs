@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use switchyard_listener::{ConnectionId, Delivery, Domain, Outbox};
-use switchyard_registry::{DomainKey, Name, Placement, Policy, RegistrationId};
+use switchyard_registry::{DomainKey, DomainKeys, Name, Placement, Policy, RegistrationId};
 use tokio::time::Instant;
 
 use super::changes::DomainChanges;
@@ -126,7 +126,7 @@ impl LocalComponents {
     }
 
     /// The domains at which `name` is reached on this node (contract R4).
-    pub(crate) fn domains_of(&self, name: &Name) -> Vec<DomainKey> {
+    pub(crate) fn domains_of(&self, name: &Name) -> DomainKeys {
         name.domains(&*self.hosts)
     }
 

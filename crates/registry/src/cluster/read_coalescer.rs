@@ -17,6 +17,11 @@ pub struct NoQuorum;
 /// domains cost at most 200 reads per second and node.
 pub(crate) const MIN_CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 
+/// After a read for so many callers, the next one starts no sooner than [`CROWDED_INTERVAL`]. They
+/// wait for each other anyway, and then share fewer reads.
+const CROWD: usize = 12;
+const CROWDED_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Shares one expensive read among concurrent callers, at a bounded rate. A caller that arrives
 /// during a read waits for the next one, because the running read may predate what the caller has
 /// seen.
@@ -49,11 +54,15 @@ impl<T: Clone + Send + 'static> ReadCoalescer<T> {
                 if next > Instant::now() {
                     sleep_until(next).await;
                 }
-                next = Instant::now() + min_interval;
                 let mut batch = vec![first];
                 while let Ok(next) = queue.try_recv() {
                     batch.push(next);
                 }
+                let interval = match batch.len() < CROWD {
+                    true => min_interval,
+                    false => min_interval.max(CROWDED_INTERVAL),
+                };
+                next = Instant::now() + interval;
                 let result = read().await;
                 for waiter in batch {
                     let _ = waiter.send(result.clone());
@@ -151,6 +160,19 @@ mod tests {
             "{rounds} in {intervals}"
         );
         assert!(rounds <= 2 * EACH + 2, "{rounds} rounds were not shared");
+        tasks.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_crowd_delays_the_next_read() {
+        let tasks = BackgroundTasks::default();
+        let coalescer = ReadCoalescer::new(|| async {}, Duration::ZERO, &tasks);
+        for (callers, delay) in [(CROWD - 1, Duration::ZERO), (CROWD, CROWDED_INTERVAL)] {
+            let start = Instant::now();
+            futures::future::join_all((0..callers).map(|_| coalescer.read())).await;
+            coalescer.read().await.unwrap();
+            assert_eq!(start.elapsed(), delay, "{callers} callers");
+        }
         tasks.end().await;
     }
 

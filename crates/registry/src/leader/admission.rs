@@ -275,7 +275,7 @@ impl AddressCheck {
     ///
     /// `PERMISSION_DENIED` if another node responds there; `UNAVAILABLE` if none does.
     pub(crate) async fn check(&self, batch: &CommandBatch) -> Result<(), Status> {
-        for command in &batch.0 {
+        for command in batch.0.iter() {
             if let TableCommand::NodeJoined {
                 node,
                 name,

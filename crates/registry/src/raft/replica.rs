@@ -210,7 +210,7 @@ impl Replica {
             self.declaration_changes.send_replace(());
         }
         let mut delta = Delta::new(log_id.index);
-        for command in batch.map_or(&[][..], |batch| &batch.0) {
+        for command in batch.map_or(&[][..], |batch| &*batch.0) {
             state.table.apply(log_id.index, command, &mut delta);
             if matches!(command, TableCommand::NodeJoined { .. }) {
                 state.table.assume_hosts(&self.hosts);

@@ -154,6 +154,11 @@ impl DesiredRows {
                 && self.requests - self.decided < MAX_UNDECIDED
     }
 
+    /// The number of requests so far.
+    pub(crate) const fn requests(&self) -> u64 {
+        self.requests
+    }
+
     /// Marks a registration as draining.
     pub(crate) fn drain(&mut self, name: &Name, id: RegistrationId) {
         if let Some(local) = self.names.get_mut(name).and_then(|entry| entry.find(id)) {

@@ -136,7 +136,7 @@ impl DomainClaims {
                     break;
                 }
             }
-            Ok(CommandBatch(commands))
+            Ok(CommandBatch(commands.into()))
         })?;
         if !released.is_empty() {
             self.submit(&batch).await.map_err(ReleaseError::Failed)?;

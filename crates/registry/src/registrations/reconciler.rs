@@ -10,6 +10,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::desired_rows::{DesiredRows, DirtySeq, Proposal, RegistrationError};
+use super::group_commit::await_lull;
 use crate::cluster::{Core, SubmitError};
 use crate::config::OnNoQuorum;
 use crate::incarnation::IncarnationState;
@@ -33,6 +34,15 @@ pub(crate) struct Reconciler {
     losses: Arc<Mutex<Vec<mpsc::UnboundedSender<Loss>>>>,
     /// Whether some components were accepted without quorum.
     is_local_only: Arc<AtomicBool>,
+}
+
+/// A registration that has been [requested](crate::Registry::request).
+#[derive(Debug)]
+pub struct PendingRegistration {
+    name: Name,
+    id: RegistrationId,
+    pub(crate) since: Instant,
+    outcome: oneshot::Receiver<Result<(), RegistrationError>>,
 }
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -83,17 +93,36 @@ impl Reconciler {
         }
     }
 
-    /// See [`crate::Registry::register`].
-    pub(crate) async fn register(
+    /// See [`crate::Registry::request`].
+    pub(crate) fn request(
         &self,
         new: NewRegistration,
         placement: Placement,
         instance: Option<InstanceRequest>,
-    ) -> Result<(), RegistrationError> {
-        let deadline = Instant::now() + self.core.config.timings.propose;
-        let (name, id) = (new.name.clone(), new.id);
-        let (reply, mut outcome) = oneshot::channel();
+    ) -> PendingRegistration {
+        let (name, id, since) = (new.name.clone(), new.id, Instant::now());
+        let (reply, outcome) = oneshot::channel();
         self.change(|rows| rows.request(new, placement, instance, reply));
+        PendingRegistration {
+            name,
+            id,
+            since,
+            outcome,
+        }
+    }
+
+    /// See [`crate::Registry::outcome`].
+    pub(crate) async fn outcome(
+        &self,
+        pending: PendingRegistration,
+    ) -> Result<(), RegistrationError> {
+        let PendingRegistration {
+            name,
+            id,
+            since,
+            mut outcome,
+        } = pending;
+        let deadline = since + self.core.config.timings.propose;
         tokio::select! {
             biased;
             outcome = &mut outcome => return outcome.unwrap_or(Err(RegistrationError::Stopped)),
@@ -206,9 +235,14 @@ impl Reconciler {
         // A failed proposal may still be in the log. It becomes void once a later sequence number
         // is applied, so the next proposal is submitted even if it is empty.
         let mut is_in_doubt = false;
+        // The last entry had several changes, so more are likely to be on their way.
+        let mut is_busy = false;
         loop {
             if self.desired.lock().is_settled_until(before) {
                 mark_settled(state, incarnation);
+            }
+            if is_busy {
+                await_lull(|| self.desired.lock().requests()).await;
             }
             let proposal = match self.next_proposal(incarnation) {
                 NextProposal::Proposal(proposal) => proposal,
@@ -224,6 +258,7 @@ impl Reconciler {
                     continue;
                 }
             };
+            is_busy = proposal.changes.len() > 1;
             if is_in_doubt || !proposal.changes.is_empty() {
                 sequence += 1;
                 let proposed = self.propose(incarnation, sequence, &proposal).await;

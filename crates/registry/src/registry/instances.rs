@@ -96,6 +96,18 @@ impl Registry {
         })
     }
 
+    /// The fields `instance` and `resumptions` of [`Self::component`].
+    #[must_use]
+    pub fn instance_of(&self, name: &Name, id: RegistrationId) -> Option<(String, u32)> {
+        self.core.replica.read(|ReplicaState { table, .. }| {
+            let row = table.row(name, (self.node_id(), id))?;
+            Some((
+                table.instance_name(row),
+                row.record.map_or(0, |it| it.resumptions),
+            ))
+        })
+    }
+
     /// The API's rows for the connected and the awaited instances that are reached at `domain`.
     #[must_use]
     pub fn components_at(&self, domain: &DomainKey) -> Vec<Component> {

@@ -37,7 +37,7 @@ use crate::profile::HashedProfile;
 use crate::raft::RaftMember;
 use crate::raft::disk::{OpenError, OsEnvironment, RegistryEnvironment};
 use crate::raft::wire::{ChannelKind, ClusterId};
-use crate::registrations::{DomainClaims, Reconciler, RegistrationError};
+use crate::registrations::{DomainClaims, PendingRegistration, Reconciler, RegistrationError};
 use crate::service::peer::{PeerGate, PeerServices};
 use crate::service::{
     ApiServices, ClusterService, DomainsService, FreshnessCheck, RegistryService, StatusCollector,
@@ -309,30 +309,39 @@ impl Registry {
     /// it within a few seconds, or at once if the quorum is known to be lost; a late commit is
     /// undone.
     pub async fn register(&self, new: NewRegistration) -> Result<(), RegistrationError> {
-        self.register_with_record(new, Placement::default(), None)
-            .await
+        let pending = self.request(new, Placement::default(), None)?;
+        self.outcome(pending).await
     }
 
-    /// Like [`Self::register`], for one of several instances, with an instance record if there is a
-    /// `request`.
+    /// Starts to [register](Self::register) one of several instances, with an instance record if there
+    /// is a `request`. [`Self::outcome`] must follow.
     ///
     /// # Errors
     ///
-    /// Also [`RegistrationError::Taken`] if another instance has a different policy, or this one
-    /// cannot be resumed.
-    pub async fn register_with_record(
+    /// When this node is drained.
+    pub fn request(
         &self,
         new: NewRegistration,
         placement: Placement,
         request: Option<InstanceRequest>,
-    ) -> Result<(), RegistrationError> {
+    ) -> Result<PendingRegistration, RegistrationError> {
         // A drained node still registers the names with which it hands over its uplinks.
         if self.core.drain.is_drained() && new.name.domain.is_domain() {
             let reason = "this node is drained".to_owned();
             return Err(RegistrationError::Refused(reason));
         }
-        let start = Instant::now();
-        self.reconciler.register(new, placement, request).await?;
+        Ok(self.reconciler.request(new, placement, request))
+    }
+
+    /// Waits until a [request](Self::request) is decided.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::register`]. Also [`RegistrationError::Taken`] if another instance has a different
+    /// policy, or this one cannot be resumed.
+    pub async fn outcome(&self, pending: PendingRegistration) -> Result<(), RegistrationError> {
+        let start = pending.since;
+        self.reconciler.outcome(pending).await?;
         self.registration_time
             .observe(start.elapsed().as_secs_f64());
         Ok(())

@@ -1,6 +1,7 @@
 //! The commands that log entries carry.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub(crate) use crate::name::Name;
 use crate::{
@@ -104,12 +105,12 @@ impl RowChange {
     }
 }
 
-/// The commands of one log entry.
+/// The commands of one log entry. The log, the replication and the state machine share them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct CommandBatch(pub(crate) Vec<TableCommand>);
+pub(crate) struct CommandBatch(pub(crate) Arc<[TableCommand]>);
 
 impl From<TableCommand> for CommandBatch {
     fn from(command: TableCommand) -> Self {
-        Self(vec![command])
+        Self([command].into())
     }
 }

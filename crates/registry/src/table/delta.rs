@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::command::Name;
 use super::rows::ServedHosts;
 use crate::{
-    DomainKey, Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, RegistrationId,
+    DomainKeys, Incarnation, InstanceRecord, InstanceRole, NodeId, Registration, RegistrationId,
 };
 
 /// What the log entry `revision` changed in the table, in order. A pure function of the log.
@@ -101,7 +101,7 @@ impl TableChange {
 impl FullRow {
     /// The domains at which it is reached (contract R4).
     #[must_use]
-    pub fn domains(&self) -> Vec<DomainKey> {
+    pub fn domains(&self) -> DomainKeys {
         self.registration.name.domains(&*self.hosts)
     }
 

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, join_all, maybe_done};
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use switchyard_listener::system::{self, HashMap};
 use switchyard_listener::{
@@ -305,18 +304,18 @@ impl Driver {
         id: RegistrationId,
         outbox: &Outbox,
     ) -> (EventSource, bool) {
-        let listed = self.registry.component(name, id).unwrap_or_default();
+        let (instance, resumptions) = self.registry.instance_of(name, id).unwrap_or_default();
         let peer = outbox.meter().endpoint();
         let peer = peer.and_then(|it| it.address.parse::<SocketAddr>().ok());
         let source = EventSource {
             registration: id,
-            domain: name.domain.to_string(),
-            instance: listed.instance,
+            domain: name.domain.as_str().to_owned(),
+            instance,
             address: peer
                 .map(|it| it.ip().to_canonical().to_string())
                 .unwrap_or_default(),
         };
-        (source, listed.resumptions > 0)
+        (source, resumptions > 0)
     }
 
     /// For an event that yields no action.
@@ -367,19 +366,11 @@ impl Driver {
         let (this, registry) = (Arc::clone(self), &self.registry);
         match action {
             Action::Register(connection, new, placement, record) => {
-                let (driver, id) = (Arc::clone(self), new.id);
-                let mut result = Box::pin(maybe_done(async move {
-                    (driver.registry)
-                        .register_with_record(new, placement, record)
-                        .await
-                }));
-                // The first poll requests the row, which must precede its removal.
-                result.as_mut().now_or_never();
+                // The request must precede the removal of its row.
+                let (id, pending) = (new.id, registry.request(new, placement, record));
                 spawn(async move {
-                    result.as_mut().await;
-                    if let Some(result) = result.as_mut().take_output() {
-                        this.update(|it, cx| it.registered(connection, id, result, cx));
-                    }
+                    let result = async { this.registry.outcome(pending?).await }.await;
+                    this.update(|it, cx| it.registered(connection, id, result, cx));
                 });
             }
             Action::Unregister(name, id, None) => registry.unregister(&name, id),

@@ -67,7 +67,7 @@ fn entries() -> Vec<LogEntry> {
         EntryPayload::Blank,
         EntryPayload::Membership(RaftMembership::new(vec![BTreeSet::from([NODE])], members)),
         EntryPayload::Normal(joined.into()),
-        EntryPayload::Normal(CommandBatch(vec![
+        EntryPayload::Normal(CommandBatch(Arc::new([
             TableCommand::HourPassed,
             TableCommand::Changes(RowChanges {
                 node,
@@ -80,7 +80,7 @@ fn entries() -> Vec<LogEntry> {
                 node: NodeId(9),
                 name: "gone".to_owned(),
             },
-        ])),
+        ]))),
         EntryPayload::Normal(TableCommand::NodeLeft { node, incarnation }.into()),
         EntryPayload::Normal(TableCommand::NodeExpired { node, incarnation }.into()),
     ];

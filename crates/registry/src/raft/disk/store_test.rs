@@ -69,7 +69,7 @@ fn entry(term: u64, index: u64) -> LogEntry {
     };
     LogEntry {
         log_id: log_id(term, index),
-        payload: EntryPayload::Normal(CommandBatch(vec![command])),
+        payload: EntryPayload::Normal(CommandBatch::from(command)),
     }
 }
 
