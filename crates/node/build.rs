@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     ] {
         println!("cargo:rerun-if-changed={PROTO_ROOT}/{proto}");
     }
-    let link = protox::compile([EVENT_COPIES, HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
+    let link = protox::compile([HISTORY, LINK, ROOMS], [PROTO_ROOT])?;
     tonic_prost_build::configure()
         // Stanzas are slices of the frame they arrived in.
         .bytes(".switchyard.peer.v1.Parcel.stanzas")
@@ -44,7 +44,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".switchyard.peer.v1.rooms.MergeRequest.bounces")
         .bytes(".switchyard.peer.v1.rooms.SavedRecord.removals")
         .bytes(".switchyard.peer.v1.rooms.SavedRecord.bounces")
-        .bytes(".switchyard.peer.v1.events.PullResponse.events")
         .compile_fds(link)?;
     let symptoms = protox::compile([SYMPTOMS], [PROTO_ROOT])?;
     tonic_prost_build::configure()
@@ -80,6 +79,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .type_attribute(".", "#[derive(serde::Serialize)]")
         .compile_fds(status)?;
+    // The import is compiled on its own, so that reflection lists only the public service.
+    let mut copies = protox::compile([EVENT_COPIES], [PROTO_ROOT])?;
+    copies.file.retain(|file| file.name() == EVENT_COPIES);
     let events = protox::compile([EVENTS], [PROTO_ROOT])?;
     fs::write(
         out_dir.join("events_descriptor.bin"),
@@ -89,6 +91,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute("Event", "#[derive(serde::Serialize)]")
         .type_attribute("ListEventsResponse", "#[derive(serde::Serialize)]")
         .compile_fds(events)?;
+    tonic_prost_build::configure()
+        .extern_path(".switchyard.events.v1.Event", "crate::events::proto::Event")
+        .compile_fds(copies)?;
     Ok(())
 }
 

@@ -7,7 +7,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use switchyard_listener::system::{self, HashMap};
@@ -20,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::log::{EventLog, pause_for};
 use super::proto::event_copies_client::EventCopiesClient;
 use super::proto::event_copies_server::{EventCopies, EventCopiesServer};
-use super::proto::{Event, PullRequest, PullResponse};
+use super::proto::{PullRequest, PullResponse};
 use super::timeline::Scope;
 
 /// How long a request waits for a change.
@@ -128,7 +127,7 @@ impl EventCopier {
         }
     }
 
-    /// For [`Scope::Own`], it waits for a change. Returns the size of the events.
+    /// For [`Scope::Own`], it waits for a change. Returns the size of the response.
     async fn pull_from(&self, id: NodeId, node: &NodeInfo, scope: Scope) -> Result<usize, Status> {
         let cursor = self.cursors.lock().get(&(id, scope)).copied();
         let (process, position) = cursor.unwrap_or_default();
@@ -141,14 +140,8 @@ impl EventCopier {
         };
         let mut client = EventCopiesClient::new(self.registry.channel(node)?);
         let response = client.pull(request).await?.into_inner();
-        let bytes = response.events.iter().map(Bytes::len).sum();
-        let events: Result<_, _> = response
-            .events
-            .iter()
-            .map(|it| Event::decode(&it[..]))
-            .collect();
-        self.log
-            .merge(events.map_err(|error| Status::internal(error.to_string()))?);
+        let bytes = response.encoded_len();
+        self.log.merge(response.events);
         let cursor = (response.process, response.position);
         self.cursors.lock().insert((id, scope), cursor);
         Ok(bytes)
@@ -175,7 +168,7 @@ impl EventCopies for EventCopier {
         }
         let (position, events) = self.log.since(after, scope);
         Ok(Response::new(PullResponse {
-            events: events.iter().map(|it| it.encode_to_vec().into()).collect(),
+            events: events.into_iter().map(Arc::unwrap_or_clone).collect(),
             process: self.process,
             position,
         }))
