@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use switchyard_tests::os::thread;
+use switchyard_tests::os::{Instant, thread};
 use switchyard_tests::simulation::{self, Disk, Machine};
 use switchyard_tests::{Cluster, Component, Host, HostFailure, SecondConnection};
 
@@ -167,14 +167,15 @@ fn contract_u7_a_join_on_a_replaced_connection_bounces_and_a_message_arrives() -
         // This server is slow to close the old connection, and writes to it until then.
         let host = Host::start_with("", SecondConnection::Share)?;
         start(1, &host)?.run(|cluster| {
-            let mut gateway = cluster[0].connect(GATEWAY)?;
             host.wait_for_probes()?;
             host.fail(HostFailure::Discarding);
-            while host.accepted() < 2 {
+            let began = Instant::now();
+            while host.accepted() < 2 && began.elapsed() < 60 * SECOND {
                 thread::sleep(SECOND / 10);
             }
             host.fail(HostFailure::None);
             thread::sleep(SECOND / 5);
+            let mut gateway = cluster[0].connect(GATEWAY)?;
             ensure!(host.connections(GATEWAY) == 2);
             let join = format!(
                 "<presence from='{USER}/r' to='room@{GATEWAY}/romeo' id='join'>\
